@@ -60,9 +60,9 @@ fn main() -> Result<()> {
         println!("cargo:rerun-if-changed={}", manifest.join(path).display());
     }
 
-    in_rust(&manifest, &output)?;
+    build_rust(&manifest, &output)?;
     let functions = FUNCTIONS_IN_C.map(|name| Path::new("functions").join(name));
-    in_c(
+    build_c(
         &manifest,
         &output,
         functions.into_iter().chain(TESTS_IN_C.map(PathBuf::from)),
@@ -71,9 +71,9 @@ fn main() -> Result<()> {
 
 /// Builds the eBPF workspace in `target/ebpf`, which clippy, test and release builds share. `aya-build` would compile
 /// it, with `core`, once per `OUT_DIR`.
-fn in_rust(manifest: &Path, output: &Path) -> Result<()> {
+fn build_rust(manifest: &Path, output: &Path) -> Result<()> {
     let path = search_path()?;
-    if !found(Command::new("bpf-linker").env("PATH", &path).arg("--version")) {
+    if !succeeds(Command::new("bpf-linker").env("PATH", &path).arg("--version")) {
         bail!("bpf-linker is not in PATH: {SETUP}");
     }
     // OUT_DIR is below TARGET/PROFILE/build.
@@ -126,8 +126,8 @@ fn search_path() -> Result<OsString> {
 }
 
 /// Compiles C sources. `names` are paths without the `.c` extension.
-fn in_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
-    if !found(Command::new("clang").arg("--version")) {
+fn build_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
+    if !succeeds(Command::new("clang").arg("--version")) {
         bail!("clang is not in PATH: {SETUP}");
     }
     for name in names {
@@ -151,7 +151,7 @@ fn in_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) ->
 
 /// The cargo of a toolchain that can build `core` for the BPF target.
 fn cargo() -> Result<Command> {
-    if !found(Command::new("rustup").arg("--version")) {
+    if !succeeds(Command::new("rustup").arg("--version")) {
         return match sysroot(&mut Command::new("rustc")) {
             Some(sysroot) if has_source(&sysroot) => Ok(Command::new("cargo")),
             _ => bail!("rustc has no library source (rust-web-src): {SETUP}"),
@@ -168,7 +168,7 @@ fn cargo() -> Result<Command> {
     bail!("rustup has neither a nightly with rust-src nor the toolchain {DEBIAN}: {SETUP}")
 }
 
-fn found(command: &mut Command) -> bool {
+fn succeeds(command: &mut Command) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }
 

@@ -21,22 +21,25 @@ fn main() -> Result<(), Box<dyn Error>> {
     let folder = Path::new(&folder);
     let generations = Array::<_, u32>::try_from(Map::Array(MapData::from_pin(folder.join("GENERATIONS"))?))?;
     let flows = HashMap::<_, FlowKey, Flow>::try_from(Map::LruHashMap(MapData::from_pin(folder.join("FLOWS"))?))?;
-    let mut before = look(&generations, &flows)?;
+    let mut before = snapshot(&generations, &flows)?;
     writeln!(io::stdout(), "0")?;
     let mut line = String::new();
     while io::stdin().read_line(&mut line)? != 0 {
-        let after = look(&generations, &flows)?;
-        writeln!(io::stdout(), "{}", again(&before, &after))?;
+        let after = snapshot(&generations, &flows)?;
+        writeln!(io::stdout(), "{}", invalidations(&before, &after))?;
         before = after;
     }
     Ok(())
 }
 
 /// Generation slot → its counter value and the number of flows that depend on it.
-type Look = BTreeMap<u32, (u32, u32)>;
+type Snapshot = BTreeMap<u32, (u32, u32)>;
 
-fn look(generations: &Array<MapData, u32>, flows: &HashMap<MapData, FlowKey, Flow>) -> Result<Look, Box<dyn Error>> {
-    let mut look = Look::new();
+fn snapshot(
+    generations: &Array<MapData, u32>,
+    flows: &HashMap<MapData, FlowKey, Flow>,
+) -> Result<Snapshot, Box<dyn Error>> {
+    let mut look = Snapshot::new();
     for flow in flows.iter() {
         // Iteration ends early if a flow is evicted meanwhile, which is rare under light traffic.
         let Ok((_, flow)) = flow else { break };
@@ -47,7 +50,7 @@ fn look(generations: &Array<MapData, u32>, flows: &HashMap<MapData, FlowKey, Flo
     Ok(look)
 }
 
-fn again(before: &Look, after: &Look) -> u64 {
+fn invalidations(before: &Snapshot, after: &Snapshot) -> u64 {
     after
         .iter()
         .filter_map(|(slot, (generation, flows))| {

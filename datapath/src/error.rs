@@ -138,7 +138,7 @@ impl Error {
     }
 
     /// Formats the error and its chain of causes on one line.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn with_causes(&self) -> String {
         let mut words = self.to_string();
         let mut cause = std::error::Error::source(self);
         while let Some(error) = cause {
@@ -188,9 +188,9 @@ mod tests {
         assert!(matches!(full, Error::Full { table: "PORTS" }));
         let broken = Error::map("write", "PORTS")(refused(nix::libc::EPERM));
         assert!(
-            broken.words().ends_with("Operation not permitted (os error 1)"),
+            broken.with_causes().ends_with("Operation not permitted (os error 1)"),
             "{}",
-            broken.words()
+            broken.with_causes()
         );
     }
 }

@@ -8,6 +8,7 @@
 //! are in the host's namespace.
 
 mod bpf;
+mod compat;
 mod config;
 mod diff;
 mod error;
@@ -25,17 +26,18 @@ mod underlay;
 pub use self::bpf::object;
 pub use self::bpf::punt::{Punted, Punts, Receiver};
 pub use self::bpf::service::{PortId, ServiceReceiver, ServiceSender};
+pub use self::compat::root::*;
 pub use self::function::steps::PackageSource;
 pub use self::function::steps::status::{StepProblem, StepReport};
-pub use self::function::tester::{Tested, Tester};
+pub use self::function::tester::{TestOutcome, Tester};
 pub use self::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
-pub use self::function::{Unfit, check_layout, check_portable};
+pub use self::function::{InvalidFunction, check_layout, check_portable};
 pub use self::host::apply::Applied;
 pub use self::host::datapath::Datapath;
-pub use self::host::map_writer::Rehearsal;
+pub use self::host::map_writer::MapWriter;
 pub use self::host::preflight;
 pub use self::host::purge::purge;
-pub use self::host::status::{COUNTED_FOR, Counts, Hook, Status};
+pub use self::host::status::{COUNTS_TTL, Counts, Hook, Status};
 pub use self::monitor::audits::AuditCount;
 pub use self::monitor::drops::{DropCount, reasons};
 pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};

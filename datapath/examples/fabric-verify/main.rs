@@ -14,7 +14,7 @@ use aya::programs::{ProgramError, SchedClassifier};
 use datapath::object::{self, OBJECT};
 
 /// Budget of instructions processed by the verifier.
-const MOST: u32 = 400_000;
+const INSTRUCTIONS_MAX: u32 = 400_000;
 /// Budget of stack bytes, out of the 512 that the kernel allows.
 const STACK_MAX: u32 = 448;
 /// Number of lines to print from the end of the verifier log, where the error is.
@@ -29,7 +29,7 @@ enum Error {
     Load(#[source] ProgramError),
     #[error("the kernel does not tell about it")]
     Info(#[source] ProgramError),
-    #[error("the verifier looked at {0} instructions, which is not between 1 and {MOST}")]
+    #[error("the verifier looked at {0} instructions, which is not between 1 and {INSTRUCTIONS_MAX}")]
     Instructions(u32),
     #[error("it needs {0} bytes of stack; the budget is {STACK_MAX}")]
     Stack(u32),
@@ -39,7 +39,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let file = std::env::args_os().nth(1).map(std::fs::read).transpose()?;
     let object = file.as_deref().unwrap_or(OBJECT);
     let stacks = stack::depths(object)?;
-    if all_fit(object, &stacks) {
+    if verify_all(object, &stacks) {
         Ok(ExitCode::SUCCESS)
     } else {
         Ok(ExitCode::FAILURE)
@@ -47,7 +47,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
 }
 
 /// Checks every program, prints each result, and returns whether all passed.
-fn all_fit(object: &[u8], stacks: &BTreeMap<String, u32>) -> bool {
+fn verify_all(object: &[u8], stacks: &BTreeMap<String, u32>) -> bool {
     let mut ebpf = match EbpfLoader::new().load(object) {
         Ok(ebpf) => ebpf,
         Err(error) => {
@@ -80,7 +80,7 @@ fn verify(program: &mut SchedClassifier, stack: u32) -> Result<(u32, u32, u32), 
     object::load(program).map_err(Error::Load)?;
     let info = program.info().map_err(Error::Info)?;
     let verified = info.verified_instruction_count().unwrap_or(0);
-    if !(1..MOST).contains(&verified) {
+    if !(1..INSTRUCTIONS_MAX).contains(&verified) {
         return Err(Error::Instructions(verified));
     }
     if stack > STACK_MAX {

@@ -112,7 +112,7 @@ pub(crate) struct Stubs {
     pub(crate) pins: Pins,
     pub(crate) mechanism: Mechanism,
     /// Map ID of the current `PROGRAMS` array, which every attached stub must use.
-    pub(crate) programs: u32,
+    pub(crate) programs_id: u32,
     /// The interface indexes and hooks that this process has attached.
     pub(crate) attached: BTreeSet<(u32, Hook)>,
 }
@@ -123,7 +123,7 @@ impl Stubs {
         let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
         let stub = stub(&mut self.ebpf, hook)?;
         match self.mechanism {
-            Mechanism::Tcx => tcx::attach(stub, &pin, &link.name, hook, self.programs)?,
+            Mechanism::Tcx => tcx::attach(stub, &pin, &link.name, hook, self.programs_id)?,
             Mechanism::Clsact => clsact::attach(stub, &self.pins, &pin, link, hook, self.node)?,
         }
         self.attached.insert((link.ifindex, hook));
@@ -170,11 +170,11 @@ impl Stubs {
             {
                 warn!(
                     interface = link.name,
-                    error = error.words(),
+                    error = error.with_causes(),
                     "cannot restore the clsact qdisc"
                 );
             }
-            let repaired = match self.runs(netlink, link, hook).await {
+            let repaired = match self.is_attached(netlink, link, hook).await {
                 Ok(true) => continue,
                 Ok(false) => self.attach(link, hook),
                 Err(error) => Err(error),
@@ -185,7 +185,7 @@ impl Stubs {
                 Err(error) => warn!(
                     interface,
                     program,
-                    error = error.words(),
+                    error = error.with_causes(),
                     "cannot ensure that the program is attached"
                 ),
             }
@@ -193,9 +193,9 @@ impl Stubs {
     }
 
     /// Whether our stub is attached to the interface.
-    pub(crate) async fn runs(&self, netlink: &Netlink, link: &Link, hook: Hook) -> Result<bool, Error> {
+    pub(crate) async fn is_attached(&self, netlink: &Netlink, link: &Link, hook: Hook) -> Result<bool, Error> {
         let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
-        runs(netlink, &pin, link, (hook, self.mechanism), self.node).await
+        is_attached(netlink, &pin, link, (hook, self.mechanism), self.node).await
     }
 
     /// The interfaces that this or an earlier run attached as underlay interfaces. Some may have been deleted.
@@ -210,7 +210,7 @@ impl Stubs {
 
     /// Removes the pins and qdisc markers of deleted interfaces, and detaches the hook `swept` from interfaces that are
     /// not in `wanted`. Stubs on workload interfaces stay attached, and drop the traffic of unused ones.
-    pub(crate) fn sweep(
+    pub(crate) fn remove_stale(
         &mut self,
         links: &BTreeMap<u32, Link>,
         swept: Hook,
@@ -238,7 +238,7 @@ impl Stubs {
 }
 
 /// Whether the pinned stub is attached to the interface.
-pub(crate) async fn runs(
+pub(crate) async fn is_attached(
     netlink: &Netlink,
     pin: &Path,
     link: &Link,
@@ -247,7 +247,7 @@ pub(crate) async fn runs(
 ) -> Result<bool, Error> {
     Ok(pin.exists()
         && match mechanism {
-            Mechanism::Tcx => tcx::runs(pin, &link.name, hook),
+            Mechanism::Tcx => tcx::is_attached(pin, &link.name, hook),
             Mechanism::Clsact => {
                 let filters = netlink.filters(link, hook.direction()).await?;
                 filters.contains(&clsact::handle(node, hook).into())
@@ -289,9 +289,9 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
-    use crate::bpf::features::Kernel;
+    use crate::bpf::features::KernelFeatures;
     use crate::bpf::load::{Loaded, load};
-    use crate::lower::Local;
+    use crate::lower::LocalVtep;
     use crate::sim::privileged::privileged;
 
     const BPFFS: &str = "/sys/fs/bpf";
@@ -312,8 +312,8 @@ mod tests {
 
     /// Loads the stubs, attaches them to `up0` and drops all handles, like a daemon that exits.
     fn attach_all(node: NodeId, pins: &Pins, ifindex: u32) {
-        let kernel = Kernel::probe().expect("supported kernel");
-        let local = Local {
+        let kernel = KernelFeatures::probe().expect("supported kernel");
+        let local = LocalVtep {
             ipv4: None,
             ipv6: None,
             port: 4789,
@@ -327,7 +327,7 @@ mod tests {
             node,
             pins: pins.clone(),
             mechanism: Mechanism::Clsact,
-            programs: maps.programs_id,
+            programs_id: maps.programs_id,
             attached: BTreeSet::new(),
         };
         let link = Link {
@@ -340,7 +340,7 @@ mod tests {
         }
     }
 
-    fn in_a_namespace_of_its_own() {
+    fn clsact_scenario() {
         unshare(CloneFlags::CLONE_NEWNET).expect("a namespace");
         run("ip link add up0 type veth peer name up1");
         let ifindex = nix::net::if_::if_nametoindex("up0").expect("an index");
@@ -398,7 +398,7 @@ mod tests {
     #[test]
     fn clsact_filters_persist_and_are_replaced_and_purged() {
         if privileged("clsact_filters_persist_and_are_replaced_and_purged") {
-            let thread = std::thread::spawn(in_a_namespace_of_its_own);
+            let thread = std::thread::spawn(clsact_scenario);
             thread.join().expect("the thread");
         }
     }

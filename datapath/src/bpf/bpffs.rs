@@ -31,7 +31,7 @@ use crate::table::registry::persistent;
 /// Version of the table layouts in `datapath_common`. Raise it when existing entries change size or meaning.
 pub(crate) const LAYOUT: u32 = 7;
 /// Prefix of the versioned table directories.
-const TABLES: char = 'v';
+const TABLES_PREFIX: char = 'v';
 
 /// The pin paths of one node, for this build's layout.
 #[derive(Debug, Clone)]
@@ -52,12 +52,16 @@ impl Pins {
     }
 
     fn tables(&self) -> PathBuf {
-        self.node.join(format!("{TABLES}{LAYOUT}"))
+        self.node.join(format!("{TABLES_PREFIX}{LAYOUT}"))
     }
 
     /// The pin of a map.
     pub(crate) fn map(&self, name: &str) -> PathBuf {
-        let folder = if outlives(name) { self.state() } else { self.tables() };
+        let folder = if is_persistent(name) {
+            self.state()
+        } else {
+            self.tables()
+        };
         folder.join(name)
     }
 
@@ -83,7 +87,7 @@ impl Pins {
     }
 
     /// A marker that exists while this node has expedited RCU enabled.
-    pub(crate) fn hurry(&self) -> PathBuf {
+    pub(crate) fn rcu_marker(&self) -> PathBuf {
         self.node.join("hurry")
     }
 
@@ -104,22 +108,22 @@ impl Pins {
     }
 
     /// Whether another build's tables are still active, or its persistent maps have yet to be copied.
-    pub(crate) fn has_others(&self) -> Result<bool, Error> {
-        Ok(!self.others()?.is_empty())
+    pub(crate) fn has_other_builds(&self) -> Result<bool, Error> {
+        Ok(!self.other_builds()?.is_empty())
     }
 
     /// Removes the pins of other builds.
-    pub(crate) fn forget_others(&self) -> Result<(), Error> {
-        for folder in self.others()? {
+    pub(crate) fn remove_other_builds(&self) -> Result<(), Error> {
+        for folder in self.other_builds()? {
             fs::remove_dir_all(&folder).map_err(Error::file("remove the pins", &folder))?;
         }
         Ok(())
     }
 
-    fn others(&self) -> Result<Vec<PathBuf>, Error> {
+    fn other_builds(&self) -> Result<Vec<PathBuf>, Error> {
         let is_other = |path: &PathBuf| {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            *path == self.former() || name.starts_with(TABLES) && *path != self.tables()
+            *path == self.former() || name.starts_with(TABLES_PREFIX) && *path != self.tables()
         };
         Ok(entries(&self.node)?.into_iter().filter(is_other).collect())
     }
@@ -129,7 +133,7 @@ impl Pins {
     pub(crate) fn adopt_state(&self) -> Result<(), Error> {
         for name in persistent() {
             let path = self.map(name);
-            let former = self.others()?.into_iter().map(|folder| folder.join(name));
+            let former = self.other_builds()?.into_iter().map(|folder| folder.join(name));
             let Some(former) = former.rev().find(|former| former.exists() && !path.exists()) else {
                 continue;
             };
@@ -145,7 +149,7 @@ impl Pins {
 
     /// Renames the table directory, for when it has this build's layout version but incompatible maps.
     pub(crate) fn set_tables_aside(&self) -> Result<(), Error> {
-        let (tables, aside) = (self.tables(), self.node.join(format!("{TABLES}{LAYOUT}-other")));
+        let (tables, aside) = (self.tables(), self.node.join(format!("{TABLES_PREFIX}{LAYOUT}-other")));
         if aside.exists() {
             fs::remove_dir_all(&aside).map_err(Error::file("remove the pins", &aside))?;
         }
@@ -164,13 +168,13 @@ impl Pins {
     }
 
     /// The pins in `former/`, sorted by name.
-    pub(crate) fn set_aside(&self) -> Result<Vec<PathBuf>, Error> {
+    pub(crate) fn former_maps(&self) -> Result<Vec<PathBuf>, Error> {
         entries(&self.former())
     }
 }
 
 /// Whether a map is kept across layout versions.
-pub(crate) fn outlives(map: &str) -> bool {
+pub(crate) fn is_persistent(map: &str) -> bool {
     persistent().any(|name| name == map)
 }
 

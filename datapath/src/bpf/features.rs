@@ -10,7 +10,7 @@ use super::attach::Mechanism;
 use crate::error::Error;
 
 /// Oldest kernel on which the programs are tested.
-const FLOOR: (u32, u32) = (6, 1);
+const VERSION_MIN: (u32, u32) = (6, 1);
 /// First kernel with `BPF_F_ADJ_ROOM_DECAP_L3_IPV4` and `_IPV6`.
 const DECAP_L3: (u32, u32) = (6, 3);
 
@@ -20,7 +20,7 @@ const CAPABILITIES: [(u32, &str); 3] = [(12, "CAP_NET_ADMIN"), (21, "CAP_SYS_ADM
 
 /// The features of the running kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Kernel {
+pub(crate) struct KernelFeatures {
     /// The kernel release, such as `6.1.0-30-cloud-amd64`.
     pub(crate) release: String,
     /// Programs attach by tcx links (Linux 6.6).
@@ -31,14 +31,14 @@ pub(crate) struct Kernel {
     pub(crate) decap_l4: bool,
 }
 
-impl Kernel {
+impl KernelFeatures {
     /// Probes the running kernel. Fails if it is too old or the process lacks a capability.
     pub(crate) fn probe() -> Result<Self, Error> {
         check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default())?;
         let release = uname()
             .map(|name| name.release().to_string_lossy().into_owned())
             .unwrap_or_default();
-        let version = version(&release).filter(|version| *version >= FLOOR);
+        let version = version(&release).filter(|version| *version >= VERSION_MIN);
         let Some(version) = version else {
             return Err(Error::Kernel(release));
         };
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn missing_features_are_reported_as_fallbacks() {
-        let kernel = Kernel {
+        let kernel = KernelFeatures {
             release: "6.1".into(),
             tcx: false,
             decap_l3: false,
@@ -145,7 +145,7 @@ mod tests {
         };
         assert_eq!(kernel.fallbacks().len(), 2);
         assert_eq!(
-            Kernel {
+            KernelFeatures {
                 tcx: true,
                 decap_l3: true,
                 ..kernel

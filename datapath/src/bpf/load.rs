@@ -14,12 +14,12 @@ use datapath_common::{
 
 use super::attach::Hook;
 use super::bpffs::{Pins, entries};
-use super::features::Kernel;
+use super::features::KernelFeatures;
 use super::lru;
 use super::maps::{self, Maps};
 use super::object::{self, OBJECT};
 use crate::error::Error;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::sys::grace;
 use crate::table::tables::address;
 
@@ -30,8 +30,13 @@ pub(crate) struct Loaded {
 }
 
 /// Loads the object onto the pinned maps, creating those that are missing, writes the settings, and fills this load's
-/// array of stages. No packet reaches the programs before [`enter`].
-pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacity) -> Result<Loaded, Error> {
+/// array of stages. No packet reaches the programs before [`activate`].
+pub(crate) fn load(
+    pins: &Pins,
+    kernel: &KernelFeatures,
+    local: LocalVtep,
+    capacity: Capacity,
+) -> Result<Loaded, Error> {
     pins.create()?;
     let enlarged = lru::enlarged(aya::util::nr_cpus().unwrap_or(1));
     let mut loader = EbpfLoader::new();
@@ -41,7 +46,7 @@ pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacit
     for (name, size) in maps::sized_by(capacity) {
         loader.map_max_entries(name, size);
     }
-    let pinned: Vec<_> = maps::of_object(pins).collect();
+    let pinned: Vec<_> = maps::object_pins(pins).collect();
     for (name, path) in &pinned {
         loader.map_pin_path(name, path);
     }
@@ -53,7 +58,7 @@ pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacit
     for (_, program) in SLOT_PROGRAMS {
         load_program(&mut ebpf, program)?;
     }
-    let mut maps = Maps::of(&ebpf, pins)?;
+    let mut maps = Maps::open(&ebpf, pins)?;
     write_settings(&mut maps, kernel, local)?;
     for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| !is_hook(*slot)) {
         fill_slot(&ebpf, slot, program)?;
@@ -62,7 +67,7 @@ pub(crate) fn load(pins: &Pins, kernel: &Kernel, local: Local, capacity: Capacit
 }
 
 /// Switches all stubs to this load's programs, with one map update per hook, and releases the stages of earlier loads.
-pub(crate) fn enter(ebpf: &Ebpf, pins: &Pins) -> Result<(), Error> {
+pub(crate) fn activate(ebpf: &Ebpf, pins: &Pins) -> Result<(), Error> {
     let own = pin_stages(ebpf, pins)?;
     for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| is_hook(*slot)) {
         fill_slot(ebpf, slot, program)?;
@@ -73,7 +78,7 @@ pub(crate) fn enter(ebpf: &Ebpf, pins: &Pins) -> Result<(), Error> {
     }
     let mut programs: ProgramArray<MapData> = maps::shared(ebpf, "PROGRAMS")?;
     for slot in (0..2 * SLOTS).filter(|slot| !is_hook(*slot)) {
-        maps::absent_is_fine(programs.clear_index(&slot)).map_err(Error::map("write", "PROGRAMS"))?;
+        maps::ignore_missing(programs.clear_index(&slot)).map_err(Error::map("write", "PROGRAMS"))?;
     }
     Ok(())
 }
@@ -91,7 +96,7 @@ fn pin_stages(ebpf: &Ebpf, pins: &Pins) -> Result<PathBuf, Error> {
 
 /// Restores programs that another process removed from their slots, and returns whether there were any. The hooks'
 /// slots are checked only if this load `is_active`.
-pub(crate) fn mend(ebpf: &Ebpf, pins: &Pins, is_active: bool) -> Result<bool, Error> {
+pub(crate) fn repair(ebpf: &Ebpf, pins: &Pins, is_active: bool) -> Result<bool, Error> {
     let mut mended = false;
     if is_active {
         pin_stages(ebpf, pins)?;
@@ -127,7 +132,7 @@ fn fill_slot(ebpf: &Ebpf, slot: u32, name: &'static str) -> Result<(), Error> {
 
 /// Writes `SETTINGS`. The packet mark lasts as long as the pins, so that packets in flight during a restart are still
 /// recognized. The tunnel device settings are kept until the devices are next checked.
-fn write_settings(maps: &mut Maps, kernel: &Kernel, local: Local) -> Result<(), Error> {
+fn write_settings(maps: &mut Maps, kernel: &KernelFeatures, local: LocalVtep) -> Result<(), Error> {
     let before = maps.settings()?;
     let mark = maps.mark(random_mark)?;
     maps.set_settings(Settings {

@@ -3,12 +3,12 @@
 pub(crate) mod attach;
 pub(crate) mod bpffs;
 pub(crate) mod clsact;
+pub(crate) mod expedited_rcu;
 pub(crate) mod features;
 pub(crate) mod load;
 mod lru;
 pub(crate) mod maps;
 pub mod object;
 pub(crate) mod punt;
-pub(crate) mod rcu_expedite;
 pub(crate) mod service;
 pub(crate) mod tcx;

@@ -56,14 +56,17 @@ pub fn load(program: &mut SchedClassifier) -> Result<(), ProgramError> {
         ProgramError::LoadError { io_error, .. } => io_error.kind() == ErrorKind::WouldBlock,
         _ => false,
     };
-    verified(|| program.load(), gave_up)
+    retry_verifier(|| program.load(), gave_up)
 }
 
 /// Runs a system call that invokes the verifier, and retries while `gave_up` accepts the error.
 ///
 /// The verifier aborts with `EAGAIN` if a signal is pending for the thread. Signals are therefore blocked meanwhile and
 /// go to other threads; otherwise a burst of `SIGCHLD` could interrupt every attempt.
-pub(crate) fn verified<T, E>(mut ask: impl FnMut() -> Result<T, E>, gave_up: impl Fn(&E) -> bool) -> Result<T, E> {
+pub(crate) fn retry_verifier<T, E>(
+    mut ask: impl FnMut() -> Result<T, E>,
+    gave_up: impl Fn(&E) -> bool,
+) -> Result<T, E> {
     let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let mut result = ask();
     for _ in 1..ATTEMPTS {
@@ -97,14 +100,18 @@ mod tests {
                 asked += 1;
                 if asked > refusals { Ok(()) } else { Err("again") }
             };
-            assert_eq!(verified(ask, |error| *error == "again").is_ok(), taken, "{refusals}");
+            assert_eq!(
+                retry_verifier(ask, |error| *error == "again").is_ok(),
+                taken,
+                "{refusals}"
+            );
         }
         let mut asked = 0;
         let ask = || {
             asked += 1;
             Err::<(), _>("never")
         };
-        assert_eq!(verified(ask, |error| *error == "again"), Err("never"));
+        assert_eq!(retry_verifier(ask, |error| *error == "again"), Err("never"));
         assert_eq!((asked, SigSet::thread_get_mask()), (1, before));
     }
 }

@@ -74,7 +74,7 @@ pub struct Receiver {
 pub struct Punts {
     ring: RingBuf<MapData>,
     rules: HashMap<MapData, PuntKey, PuntRule>,
-    asked: BTreeSet<PuntKey>,
+    rule_keys: BTreeSet<PuntKey>,
     tap: File,
     /// Detaches when it is dropped.
     _link: SchedClassifierLink,
@@ -83,7 +83,7 @@ pub struct Punts {
 impl fmt::Debug for Punts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Punts")
-            .field("asked", &self.asked)
+            .field("asked", &self.rule_keys)
             .finish_non_exhaustive()
     }
 }
@@ -93,7 +93,7 @@ impl Punts {
     #[deprecated = "use `Datapath::services`"]
     pub fn open(ebpf: &mut Ebpf, interface: &str) -> Result<Self, Error> {
         let ring = ring(ebpf)?;
-        let rules = HashMap::try_from(again(ebpf, RULES)?).map_err(Error::map("open", RULES))?;
+        let rules = HashMap::try_from(reopen_map(ebpf, RULES)?).map_err(Error::map("open", RULES))?;
         let tap = tap(interface).map_err(Error::file("make a tap with", TUN))?;
         let program = ebpf.program_mut(PROGRAM).ok_or(Error::Part(PROGRAM))?;
         let program: &mut SchedClassifier = program.try_into().map_err(Error::program("load", PROGRAM))?;
@@ -109,16 +109,16 @@ impl Punts {
         Ok(Self {
             ring,
             rules,
-            asked: BTreeSet::new(),
+            rule_keys: BTreeSet::new(),
             tap,
             _link: link,
         })
     }
 
     /// Adds a punt rule. Flows that are already cached are not affected.
-    pub fn ask(&mut self, key: PuntKey, rule: PuntRule) -> Result<(), Error> {
+    pub fn add_rule(&mut self, key: PuntKey, rule: PuntRule) -> Result<(), Error> {
         self.rules.insert(key, rule, 0).map_err(Error::map("write", RULES))?;
-        self.asked.insert(key);
+        self.rule_keys.insert(key);
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Punts {
 
 impl Drop for Punts {
     fn drop(&mut self) {
-        for key in &self.asked {
+        for key in &self.rule_keys {
             // Stop punting, since the reader is going away. This fails only if the map is gone.
             let _ = self.rules.remove(key);
         }
@@ -149,7 +149,7 @@ impl Drop for Punts {
 }
 
 pub(super) fn ring(ebpf: &Ebpf) -> Result<RingBuf<MapData>, Error> {
-    RingBuf::try_from(again(ebpf, RING)?).map_err(Error::map("open", RING))
+    RingBuf::try_from(reopen_map(ebpf, RING)?).map_err(Error::map("open", RING))
 }
 
 pub(super) fn next(ring: &mut RingBuf<MapData>) -> Option<Punted> {
@@ -170,7 +170,7 @@ pub(super) fn next(ring: &mut RingBuf<MapData>) -> Option<Punted> {
 }
 
 /// Opens a second handle to a ring buffer or hash map, leaving the map in the object.
-pub(crate) fn again(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
+pub(crate) fn reopen_map(ebpf: &Ebpf, name: &'static str) -> Result<Map, Error> {
     let (Some(Map::RingBuf(data)) | Some(Map::HashMap(data))) = ebpf.map(name) else {
         return Err(Error::Part(name));
     };

@@ -17,7 +17,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::punt::{self, Punted};
 use crate::error::Error;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 
 /// Frames that wait in a paused guest's tap must not use up the buffer of the shared socket.
 const SEND_BUFFER: usize = 64 << 20;
@@ -51,7 +51,7 @@ pub struct ServiceReceiver(AsyncFd<RingBuf<MapData>>);
 pub struct ServiceSender {
     deliver: OwnedFd,
     replay: OwnedFd,
-    ports: Elements<u32, Port>,
+    ports: MapHandle<u32, Port>,
     drops: ServiceDrops,
 }
 
@@ -105,7 +105,7 @@ impl ServiceSender {
         Ok(Self {
             deliver: marked(mark)?,
             replay: marked(replay_mark(mark))?,
-            ports: Elements::of("PORTS", ebpf.map("PORTS").ok_or(Error::Part("PORTS"))?)?,
+            ports: MapHandle::of("PORTS", ebpf.map("PORTS").ok_or(Error::Part("PORTS"))?)?,
             drops,
         })
     }

@@ -21,7 +21,7 @@ pub(crate) fn attach(
 ) -> Result<(), Error> {
     if pin.exists() {
         match pinned(pin, interface, hook) {
-            Some((_, running)) if calls(&running, programs) => return Ok(()),
+            Some((_, running)) if uses_map(&running, programs) => return Ok(()),
             Some((link, _)) => return replace(stub, link, hook),
             // The pin is stale: the link was detached, or its interface was deleted and the index reused.
             None => fs::remove_file(pin).map_err(Error::file("remove the pin", pin))?,
@@ -43,7 +43,7 @@ pub(crate) fn attach(
 }
 
 /// Whether the pinned link's program is attached to the interface.
-pub(crate) fn runs(pin: &Path, interface: &str, hook: Hook) -> bool {
+pub(crate) fn is_attached(pin: &Path, interface: &str, hook: Hook) -> bool {
     pinned(pin, interface, hook).is_some()
 }
 
@@ -57,7 +57,7 @@ fn pinned(pin: &Path, interface: &str, hook: Hook) -> Option<(FdLink, ProgramInf
 }
 
 /// Whether a program uses a map.
-fn calls(program: &ProgramInfo, map: u32) -> bool {
+fn uses_map(program: &ProgramInfo, map: u32) -> bool {
     program.map_ids().ok().flatten().is_some_and(|ids| ids.contains(&map))
 }
 

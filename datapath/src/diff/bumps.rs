@@ -13,15 +13,15 @@ use crate::table::registry::{Key, Operation, Tables};
 use crate::table::tables::vni_of;
 
 /// The indexes of the generation counters to increment, to invalidate the cached flows that these operations affect.
-pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32> {
+pub(super) fn affected_slots(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for tables in [change.installed, change.wanted] {
         let covering = Covering::of(tables);
         for key in operations.iter().filter_map(key) {
-            if matches!(key, Key::Segment(vni) if as_it_was(change, vni)) {
+            if matches!(key, Key::Segment(vni) if same_except_floods(change, vni)) {
                 continue;
             }
-            concerned(&key, tables, &covering, &mut slots);
+            add_slots(&key, tables, &covering, &mut slots);
         }
     }
     slots
@@ -29,7 +29,7 @@ pub(super) fn of(change: &Change<'_>, operations: &[Operation]) -> BTreeSet<u32>
 
 /// Whether a segment is unchanged apart from its flood list. BUM frames are never cached, so such a change invalidates
 /// nothing.
-fn as_it_was(change: &Change<'_>, vni: u32) -> bool {
+fn same_except_floods(change: &Change<'_>, vni: u32) -> bool {
     let without_floods = |tables: &Tables| {
         let segment = tables.segments.get(&vni)?;
         Some(Segment {
@@ -51,7 +51,7 @@ fn key(operation: &Operation) -> Option<Key> {
 
 /// Adds to `slots` the generation counters to increment when the map entry `key` changes, so that the cached flows
 /// that use it are invalidated. `tables` is the state before or after the change.
-fn concerned(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BTreeSet<u32>) {
+fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BTreeSet<u32>) {
     match key {
         Key::Port(ifindex) => slots.extend(tables.ports.get(ifindex).map(|port| port.slot)),
         Key::Station(key) => slots.extend(tables.stations.get(key).map(|station| station.slot)),

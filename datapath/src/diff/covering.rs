@@ -45,7 +45,7 @@ impl<'a> Covering<'a> {
             // addresses. Their `family` field is a hash of the sender's MAC address, with the top bit set.
             .filter(move |(length, family)| *length <= inner.length && (*family == inner.data.family || family[0] != 0))
             .filter_map(move |(length, family)| {
-                let address = beginning(inner.data.address, length.saturating_sub(PREFIX_HEAD));
+                let address = mask(inner.data.address, length.saturating_sub(PREFIX_HEAD));
                 let outer = Prefix {
                     data: PrefixKey {
                         address,
@@ -60,7 +60,7 @@ impl<'a> Covering<'a> {
 }
 
 /// Keeps the first `bits` bits of an address and clears the rest.
-fn beginning(address: Address, bits: u32) -> Address {
+fn mask(address: Address, bits: u32) -> Address {
     let others = u128::MAX.checked_shr(bits).unwrap_or(0);
     (u128::from_be_bytes(address) & !others).to_be_bytes()
 }

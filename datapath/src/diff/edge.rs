@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use datapath_common::nat::{BlockKey, NatKey};
 use datapath_common::slot;
 
-use super::{come, gone, never};
+use super::{never, removals, writes};
 use crate::table::registry::{Entry, Key, Operation, Tables};
 
 /// Orders additions before removals, and then invalidates the cached flows of `domains`.
@@ -15,10 +15,10 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
     macro_rules! tables {
         ($($field:ident $variant:ident),+) => {
             $(operations.extend(
-                come(&installed.$field, &wanted.$field, never).map(|(k, v)| Operation::Put(Entry::$variant(k, v))),
+                writes(&installed.$field, &wanted.$field, never).map(|(k, v)| Operation::Put(Entry::$variant(k, v))),
             );)+
             $(operations.extend(
-                gone(&installed.$field, &wanted.$field, never).map(|k| Operation::Remove(Key::$variant(k))),
+                removals(&installed.$field, &wanted.$field, never).map(|k| Operation::Remove(Key::$variant(k))),
             );)+
         };
     }
@@ -43,11 +43,11 @@ impl Tables {
             index: 0,
         };
         let mut own = Self {
-            floating: of(&self.floating, domain),
-            port_owners: of(&self.port_owners, domain),
-            services: of(&self.services, domain),
-            backends: of(&self.backends, domain),
-            search_hosts: of(&self.search_hosts, domain),
+            floating: domain_entries(&self.floating, domain),
+            port_owners: domain_entries(&self.port_owners, domain),
+            services: domain_entries(&self.services, domain),
+            backends: domain_entries(&self.backends, domain),
+            search_hosts: domain_entries(&self.search_hosts, domain),
             ..Self::default()
         };
         own.gateways
@@ -70,7 +70,7 @@ impl Tables {
     }
 }
 
-fn of<V: Copy>(table: &BTreeMap<NatKey, V>, domain: u32) -> BTreeMap<NatKey, V> {
+fn domain_entries<V: Copy>(table: &BTreeMap<NatKey, V>, domain: u32) -> BTreeMap<NatKey, V> {
     let first = |domain| NatKey {
         domain,
         number: 0,

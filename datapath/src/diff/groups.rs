@@ -14,41 +14,41 @@ use std::collections::BTreeMap;
 use datapath_common::{Domain, Groups, Station, StationKey};
 
 use super::Change;
-use crate::lower::{and, looked_at, or, without};
+use crate::lower::{and, or, tested_bits, without};
 use crate::table::registry::{Entry, Operation, Tables};
 
 /// The strategy for updating the group bitmaps of a domain's FDB entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum GroupUpdate {
     /// Each bitmap is replaced in one write.
     InPlace,
     /// Each entry has the union of its old and new bits while the rules switch.
-    Both,
+    Union,
     /// The domain denies all traffic while the bitmaps are replaced.
     Closed,
 }
 
 /// Chooses the strategy for each domain.
-pub(super) fn ways(change: &Change<'_>) -> BTreeMap<u32, Way> {
+pub(super) fn strategies(change: &Change<'_>) -> BTreeMap<u32, GroupUpdate> {
     let numbers = change.installed.domains.keys().chain(change.wanted.domains.keys());
-    numbers.map(|number| (*number, way(change, *number))).collect()
+    numbers.map(|number| (*number, strategy(change, *number))).collect()
 }
 
 /// Whether the group bitmap update already writes an FDB entry's final value, so that it need not be written again.
-pub(super) fn has_come(change: &Change<'_>, key: &StationKey, new: &Station) -> bool {
+pub(super) fn is_already_written(change: &Change<'_>, key: &StationKey, new: &Station) -> bool {
     let old = change.installed.stations.get(key);
     let same = old.is_some_and(|old| {
         let groups = new.groups;
-        change.stay.contains(&key.vni) && Station { groups, ..*old } == *new
+        change.retained_vnis.contains(&key.vni) && Station { groups, ..*old } == *new
     });
     let segment = change.installed.segments.get(&key.vni).filter(|_| same);
-    segment.is_some_and(|segment| change.ways.get(&segment.domain) != Some(&Way::Both))
+    segment.is_some_and(|segment| change.group_updates.get(&segment.domain) != Some(&GroupUpdate::Union))
 }
 
-/// Writes the changed group bitmaps. Domains whose strategy is [`Way::Closed`] are first set to deny all traffic.
-pub(super) fn come(change: &Change<'_>, operations: &mut Vec<Operation>) {
-    for (number, way) in &change.ways {
-        if let (Way::Closed, Some(domain)) = (way, change.installed.domains.get(number)) {
+/// Writes the changed group bitmaps. Domains whose strategy is [`GroupUpdate::Closed`] are first set to deny all traffic.
+pub(super) fn update(change: &Change<'_>, operations: &mut Vec<Operation>) {
+    for (number, way) in &change.group_updates {
+        if let (GroupUpdate::Closed, Some(domain)) = (way, change.installed.domains.get(number)) {
             let closed = Domain {
                 flags: 0,
                 egress: 0,
@@ -60,11 +60,11 @@ pub(super) fn come(change: &Change<'_>, operations: &mut Vec<Operation>) {
             operations.push(Operation::Put(Entry::Domain(*number, closed)));
         }
     }
-    for changing in changing(change) {
+    for changing in group_changes(change) {
         let (old, new) = (changing.before.groups, changing.groups);
-        let groups = match change.ways.get(&changing.domain) {
-            Some(Way::Both) => or(old, new),
-            Some(Way::InPlace | Way::Closed) | None => new,
+        let groups = match change.group_updates.get(&changing.domain) {
+            Some(GroupUpdate::Union) => or(old, new),
+            Some(GroupUpdate::InPlace | GroupUpdate::Closed) | None => new,
         };
         if groups != old {
             let before = changing.before;
@@ -76,21 +76,21 @@ pub(super) fn come(change: &Change<'_>, operations: &mut Vec<Operation>) {
     }
 }
 
-fn way(change: &Change<'_>, number: u32) -> Way {
+fn strategy(change: &Change<'_>, number: u32) -> GroupUpdate {
     let (old, new) = (Policy::of(change.installed, number), Policy::of(change.wanted, number));
-    let looked_at_ever = or(old.looked_at, new.looked_at);
-    let changing: Vec<_> = changing(change)
+    let tested_by_either = or(old.tested_bits, new.tested_bits);
+    let changing: Vec<_> = group_changes(change)
         .filter(|changing| changing.domain == number)
         .map(|changing| (changing.before.groups, changing.groups))
-        .filter(|(had, has)| and(or(without(*had, *has), without(*has, *had)), looked_at_ever) != [0; 4])
+        .filter(|(had, has)| and(or(without(*had, *has), without(*has, *had)), tested_by_either) != [0; 4])
         .collect();
     let unseen = changing.iter().all(|(had, has)| {
-        and(without(*has, *had), old.looked_at) == [0; 4] && and(without(*had, *has), new.looked_at) == [0; 4]
+        and(without(*has, *had), old.tested_bits) == [0; 4] && and(without(*had, *has), new.tested_bits) == [0; 4]
     });
     match (changing.len(), old.domain == new.domain) {
-        (0, _) | (1, true) => Way::InPlace,
-        (_, false) if unseen => Way::Both,
-        _ => Way::Closed,
+        (0, _) | (1, true) => GroupUpdate::InPlace,
+        (_, false) if unseen => GroupUpdate::Union,
+        _ => GroupUpdate::Closed,
     }
 }
 
@@ -98,7 +98,7 @@ fn way(change: &Change<'_>, number: u32) -> Way {
 struct Policy {
     domain: Option<Domain>,
     /// The group bits that its rules test.
-    looked_at: Groups,
+    tested_bits: Groups,
 }
 
 impl Policy {
@@ -110,13 +110,13 @@ impl Policy {
         }
         Self {
             domain,
-            looked_at: looked_at(&rules),
+            tested_bits: tested_bits(&rules),
         }
     }
 }
 
 /// An existing FDB entry whose groups change.
-struct Changing {
+struct GroupChange {
     domain: u32,
     key: StationKey,
     before: Station,
@@ -124,12 +124,12 @@ struct Changing {
     groups: Groups,
 }
 
-fn changing(change: &Change<'_>) -> impl Iterator<Item = Changing> {
+fn group_changes(change: &Change<'_>) -> impl Iterator<Item = GroupChange> {
     change.installed.stations.iter().filter_map(|(key, old)| {
         let new = change.wanted.stations.get(key)?;
-        let stays = old.groups != new.groups && change.stay.contains(&key.vni);
+        let stays = old.groups != new.groups && change.retained_vnis.contains(&key.vni);
         let segment = change.installed.segments.get(&key.vni).filter(|_| stays)?;
-        Some(Changing {
+        Some(GroupChange {
             domain: segment.domain,
             key: *key,
             before: *old,

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::{Address, HERE, NeighbourKey, ROUTER};
 
-use crate::lower::NOWHERE;
+use crate::lower::NO_TUNNEL;
 use crate::table::registry::{Entry, Operation, Tables};
 
 /// Identifies an FDB entry by VNI and MAC address.
-pub(crate) type StationOf = (u32, [u8; 6]);
+pub(crate) type StationId = (u32, [u8; 6]);
 
 /// The installed tables, with indexes for incremental updates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Installed {
     tables: Tables,
     /// The number of FDB entries that use each tunnel.
-    stations: BTreeMap<u32, usize>,
+    tunnel_users: BTreeMap<u32, usize>,
     /// The keys of `NEIGHBOURS`, indexed by the FDB entry that owns the address.
-    addresses: BTreeSet<(StationOf, Address)>,
+    addresses: BTreeSet<(StationId, Address)>,
 }
 
 impl Installed {
@@ -27,14 +27,14 @@ impl Installed {
             .iter()
             .map(|(key, owner)| ((key.vni, owner.mac), key.address));
         Self {
-            stations: tunnels_in_use(&tables),
+            tunnel_users: tunnels_in_use(&tables),
             addresses: addresses.collect(),
             tables,
         }
     }
 
     /// The IP addresses of an FDB entry.
-    pub(crate) fn addresses_of(&self, station: StationOf) -> impl Iterator<Item = NeighbourKey> {
+    pub(crate) fn addresses_of(&self, station: StationId) -> impl Iterator<Item = NeighbourKey> {
         let all = self.addresses.range((station, [0; 16])..=(station, [0xff; 16]));
         all.map(|((vni, _), address)| NeighbourKey {
             vni: *vni,
@@ -56,7 +56,7 @@ impl Installed {
             .flat_map(|it| it.nodes)
             .filter(|peer| is_tunnel(*peer));
         let others = |(peer, all): &(&u32, &usize)| mine.get(peer).unwrap_or(&0) < all;
-        self.stations
+        self.tunnel_users
             .iter()
             .filter(others)
             .map(|(peer, _)| *peer)
@@ -65,7 +65,7 @@ impl Installed {
     }
 
     /// Records an operation that was applied to the maps.
-    pub(crate) fn note(&mut self, operation: &Operation) {
+    pub(crate) fn record(&mut self, operation: &Operation) {
         match self.tables.update(*operation) {
             Some(Entry::Station(_, station)) => self.count(Some(station.peer), None),
             Some(Entry::Neighbour(key, owner)) => drop(self.addresses.remove(&((key.vni, owner.mac), key.address))),
@@ -82,21 +82,21 @@ impl Installed {
 
     fn count(&mut self, before: Option<u32>, after: Option<u32>) {
         if let Some(peer) = after.filter(|peer| is_tunnel(*peer)) {
-            *self.stations.entry(peer).or_default() += 1;
+            *self.tunnel_users.entry(peer).or_default() += 1;
         }
         if let Some(peer) = before.filter(|peer| is_tunnel(*peer))
-            && let Some(stations) = self.stations.get_mut(&peer)
+            && let Some(stations) = self.tunnel_users.get_mut(&peer)
         {
             *stations = stations.saturating_sub(1);
             if *stations == 0 {
-                self.stations.remove(&peer);
+                self.tunnel_users.remove(&peer);
             }
         }
     }
 }
 
 fn is_tunnel(peer: u32) -> bool {
-    ![HERE, ROUTER, NOWHERE].contains(&peer)
+    ![HERE, ROUTER, NO_TUNNEL].contains(&peer)
 }
 
 fn tunnels_in_use(tables: &Tables) -> BTreeMap<u32, usize> {
@@ -151,7 +151,7 @@ mod tests {
             Operation::Remove(Key::Neighbour(key(1))),
         ];
         for operation in &operations {
-            installed.note(operation);
+            installed.record(operation);
             assert_eq!(installed, Installed::new(installed.tables().clone()), "{operation:?}");
         }
         let of = |mac| installed.addresses_of((1, owner(mac).mac)).collect::<Vec<_>>();
@@ -173,7 +173,7 @@ mod tests {
             Operation::Remove(Key::Station(station(9, 5).0)),
         ];
         for operation in &operations {
-            installed.note(operation);
+            installed.record(operation);
             assert_eq!(installed, Installed::new(installed.tables().clone()), "{operation:?}");
         }
         assert_eq!(installed.tunnels_of_others(&Tables::default()), [5, 7].into());

@@ -37,13 +37,17 @@ use crate::table::tables::vni_of;
 pub(crate) fn diff(installed: &Tables, wanted: &Tables) -> Vec<Operation> {
     let change = Change::new(installed, wanted);
     let mut operations = Vec::new();
-    change.permissions_go(&mut operations);
-    change.sets_come(&mut operations);
-    groups::come(&change, &mut operations);
-    change.turn(&mut operations);
-    change.ways_come(&mut operations);
-    change.leftovers_go(&mut operations);
-    operations.extend(bumps::of(&change, &operations).into_iter().map(Operation::Bump));
+    change.revoke(&mut operations);
+    change.add_sets(&mut operations);
+    groups::update(&change, &mut operations);
+    change.cut_over(&mut operations);
+    change.add_entries(&mut operations);
+    change.remove_unused(&mut operations);
+    operations.extend(
+        bumps::affected_slots(&change, &operations)
+            .into_iter()
+            .map(Operation::Bump),
+    );
     operations
 }
 
@@ -52,9 +56,9 @@ struct Change<'a> {
     installed: &'a Tables,
     wanted: &'a Tables,
     /// The VNIs of the segments that stay in the same domain.
-    stay: BTreeSet<u32>,
+    retained_vnis: BTreeSet<u32>,
     /// The strategy for updating group bitmaps, by domain.
-    ways: BTreeMap<u32, groups::Way>,
+    group_updates: BTreeMap<u32, groups::GroupUpdate>,
 }
 
 impl<'a> Change<'a> {
@@ -66,49 +70,52 @@ impl<'a> Change<'a> {
         let mut change = Self {
             installed,
             wanted,
-            stay: installed.segments.iter().filter_map(stays).collect(),
-            ways: BTreeMap::new(),
+            retained_vnis: installed.segments.iter().filter_map(stays).collect(),
+            group_updates: BTreeMap::new(),
         };
-        change.ways = groups::ways(&change);
+        change.group_updates = groups::strategies(&change);
         change
     }
 
     /// Whether an address or prefix changes owner, to another FDB entry or another domain.
-    fn is_handed_on(&self, vni: u32, old: &Neighbour, new: &Neighbour) -> bool {
-        !self.stay.contains(&vni) || (old.mac, old.flags) != (new.mac, new.flags)
+    fn changes_owner(&self, vni: u32, old: &Neighbour, new: &Neighbour) -> bool {
+        !self.retained_vnis.contains(&vni) || (old.mac, old.flags) != (new.mac, new.flags)
     }
 
-    fn permissions_go(&self, operations: &mut Vec<Operation>) {
+    fn revoke(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let remove = Operation::Remove;
         let handed_on = |_: &u32, a: &Port, b: &Port| (a.domain, a.endpoint, a.vni) != (b.domain, b.endpoint, b.vni);
-        operations.extend(gone(&old.ports, &new.ports, handed_on).map(|k| remove(Key::Port(k))));
-        operations.extend(gone(&old.vteps, &new.vteps, |_, a, b| a != b).map(|k| remove(Key::Vtep(k))));
-        let moved = |vni: &u32, _: &Segment, _: &Segment| !self.stay.contains(vni);
-        operations.extend(gone(&old.segments, &new.segments, moved).map(|k| remove(Key::Segment(k))));
-        let moved = |key: &StationKey, _: &Station, _: &Station| !self.stay.contains(&key.vni);
-        operations.extend(gone(&old.stations, &new.stations, moved).map(|k| remove(Key::Station(k))));
-        let moved = |key: &NeighbourKey, a: &Neighbour, b: &Neighbour| self.is_handed_on(key.vni, a, b);
-        operations.extend(gone(&old.neighbours, &new.neighbours, moved).map(|k| remove(Key::Neighbour(k))));
-        let moved = |key: &Prefix<PrefixKey>, a: &Neighbour, b: &Neighbour| self.is_handed_on(vni_of(key), a, b);
-        operations.extend(gone(&old.prefixes, &new.prefixes, moved).map(|k| remove(Key::Prefix(k))));
-        let stale = self.stale_routes(|route| self.leads_astray(route));
+        operations.extend(removals(&old.ports, &new.ports, handed_on).map(|k| remove(Key::Port(k))));
+        operations.extend(removals(&old.vteps, &new.vteps, |_, a, b| a != b).map(|k| remove(Key::Vtep(k))));
+        let moved = |vni: &u32, _: &Segment, _: &Segment| !self.retained_vnis.contains(vni);
+        operations.extend(removals(&old.segments, &new.segments, moved).map(|k| remove(Key::Segment(k))));
+        let moved = |key: &StationKey, _: &Station, _: &Station| !self.retained_vnis.contains(&key.vni);
+        operations.extend(removals(&old.stations, &new.stations, moved).map(|k| remove(Key::Station(k))));
+        let moved = |key: &NeighbourKey, a: &Neighbour, b: &Neighbour| self.changes_owner(key.vni, a, b);
+        operations.extend(removals(&old.neighbours, &new.neighbours, moved).map(|k| remove(Key::Neighbour(k))));
+        let moved = |key: &Prefix<PrefixKey>, a: &Neighbour, b: &Neighbour| self.changes_owner(vni_of(key), a, b);
+        operations.extend(removals(&old.prefixes, &new.prefixes, moved).map(|k| remove(Key::Prefix(k))));
+        let stale = self.stale_routes(|route| self.targets_lost_segment(route));
         operations.extend(stale.map(|k| remove(Key::Route(k))));
-        operations.extend(self.silenced().map(|(k, v)| Operation::Put(Entry::Segment(k, v))));
+        operations.extend(
+            self.flood_suspensions()
+                .map(|(k, v)| Operation::Put(Entry::Segment(k, v))),
+        );
     }
 
     /// The segments whose flooding is suspended until the cutover, with their flood lists cleared. Flood targets carry
     /// group bitmaps, so old targets must not be evaluated with new rules, nor the reverse.
-    fn silenced(&self) -> impl Iterator<Item = (u32, Segment)> {
+    fn flood_suspensions(&self) -> impl Iterator<Item = (u32, Segment)> {
         let stays = self
             .installed
             .segments
             .iter()
-            .filter(|(vni, _)| self.stay.contains(vni));
+            .filter(|(vni, _)| self.retained_vnis.contains(vni));
         let changing = stays.filter(|(vni, old)| {
             let new = self.wanted.segments.get(vni);
-            let turns = self.installed.domains.get(&old.domain) != self.wanted.domains.get(&old.domain);
-            old.flood != 0 && turns && new.is_some_and(|new| new.flood != old.flood)
+            let cuts_over = self.installed.domains.get(&old.domain) != self.wanted.domains.get(&old.domain);
+            old.flood != 0 && cuts_over && new.is_some_and(|new| new.flood != old.flood)
         });
         changing.map(|(vni, old)| {
             let silent = Segment {
@@ -120,51 +127,52 @@ impl<'a> Change<'a> {
         })
     }
 
-    fn sets_come(&self, operations: &mut Vec<Operation>) {
+    fn add_sets(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let put = Operation::Put;
-        operations.extend(come(&old.rules, &new.rules, never).map(|(k, v)| put(Entry::Rule(k, v))));
-        operations.extend(come(&old.hops, &new.hops, never).map(|(k, v)| put(Entry::Hop(k, v))));
-        operations.extend(come(&old.floods, &new.floods, never).map(|(k, v)| put(Entry::Flood(k, v))));
-        operations.extend(come(&old.routes, &new.routes, never).map(|(k, v)| put(Entry::Route(k, v))));
+        operations.extend(writes(&old.rules, &new.rules, never).map(|(k, v)| put(Entry::Rule(k, v))));
+        operations.extend(writes(&old.hops, &new.hops, never).map(|(k, v)| put(Entry::Hop(k, v))));
+        operations.extend(writes(&old.floods, &new.floods, never).map(|(k, v)| put(Entry::Flood(k, v))));
+        operations.extend(writes(&old.routes, &new.routes, never).map(|(k, v)| put(Entry::Route(k, v))));
     }
 
-    fn turn(&self, operations: &mut Vec<Operation>) {
+    fn cut_over(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let put = Operation::Put;
-        let closed = |number: &u32, _: &Domain, _: &Domain| self.ways.get(number) == Some(&groups::Way::Closed);
-        operations.extend(come(&old.domains, &new.domains, closed).map(|(k, v)| put(Entry::Domain(k, v))));
-        operations.extend(come(&old.peers, &new.peers, never).map(|(k, v)| put(Entry::Peer(k, v))));
-        let moved = |vni: &u32, _: &Segment, _: &Segment| !self.stay.contains(vni);
-        operations.extend(come(&old.segments, &new.segments, moved).map(|(k, v)| put(Entry::Segment(k, v))));
+        let closed =
+            |number: &u32, _: &Domain, _: &Domain| self.group_updates.get(number) == Some(&groups::GroupUpdate::Closed);
+        operations.extend(writes(&old.domains, &new.domains, closed).map(|(k, v)| put(Entry::Domain(k, v))));
+        operations.extend(writes(&old.peers, &new.peers, never).map(|(k, v)| put(Entry::Peer(k, v))));
+        let moved = |vni: &u32, _: &Segment, _: &Segment| !self.retained_vnis.contains(vni);
+        operations.extend(writes(&old.segments, &new.segments, moved).map(|(k, v)| put(Entry::Segment(k, v))));
     }
 
-    fn ways_come(&self, operations: &mut Vec<Operation>) {
+    fn add_entries(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let put = Operation::Put;
-        let moved = |key: &StationKey, _: &Station, _: &Station| !self.stay.contains(&key.vni);
-        let others =
-            come(&old.stations, &new.stations, moved).filter(|(key, value)| !groups::has_come(self, key, value));
+        let moved = |key: &StationKey, _: &Station, _: &Station| !self.retained_vnis.contains(&key.vni);
+        let others = writes(&old.stations, &new.stations, moved)
+            .filter(|(key, value)| !groups::is_already_written(self, key, value));
         operations.extend(others.map(|(k, v)| put(Entry::Station(k, v))));
-        let moved = |key: &NeighbourKey, a: &Neighbour, b: &Neighbour| self.is_handed_on(key.vni, a, b);
-        operations.extend(come(&old.neighbours, &new.neighbours, moved).map(|(k, v)| put(Entry::Neighbour(k, v))));
-        let moved = |key: &Prefix<PrefixKey>, a: &Neighbour, b: &Neighbour| self.is_handed_on(vni_of(key), a, b);
-        operations.extend(come(&old.prefixes, &new.prefixes, moved).map(|(k, v)| put(Entry::Prefix(k, v))));
-        operations.extend(come(&old.vteps, &new.vteps, never).map(|(k, v)| put(Entry::Vtep(k, v))));
+        let moved = |key: &NeighbourKey, a: &Neighbour, b: &Neighbour| self.changes_owner(key.vni, a, b);
+        operations.extend(writes(&old.neighbours, &new.neighbours, moved).map(|(k, v)| put(Entry::Neighbour(k, v))));
+        let moved = |key: &Prefix<PrefixKey>, a: &Neighbour, b: &Neighbour| self.changes_owner(vni_of(key), a, b);
+        operations.extend(writes(&old.prefixes, &new.prefixes, moved).map(|(k, v)| put(Entry::Prefix(k, v))));
+        operations.extend(writes(&old.vteps, &new.vteps, never).map(|(k, v)| put(Entry::Vtep(k, v))));
         let handed_on = |_: &u32, a: &Port, b: &Port| (a.domain, a.endpoint, a.vni) != (b.domain, b.endpoint, b.vni);
-        operations.extend(come(&old.ports, &new.ports, handed_on).map(|(k, v)| put(Entry::Port(k, v))));
+        operations.extend(writes(&old.ports, &new.ports, handed_on).map(|(k, v)| put(Entry::Port(k, v))));
     }
 
-    fn leftovers_go(&self, operations: &mut Vec<Operation>) {
+    fn remove_unused(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let remove = Operation::Remove;
-        operations.extend(gone(&old.domains, &new.domains, never).map(|k| remove(Key::Domain(k))));
-        let stale = self.stale_routes(|route| !self.leads_astray(route));
+        operations.extend(removals(&old.domains, &new.domains, never).map(|k| remove(Key::Domain(k))));
+        let stale = self.stale_routes(|route| !self.targets_lost_segment(route));
         operations.extend(stale.map(|k| remove(Key::Route(k))));
-        operations.extend(gone(&old.hops, &new.hops, never).map(|k| remove(Key::Hop(k))));
-        operations.extend(gone(&old.rules, &new.rules, never).map(|k| remove(Key::Rule(k))));
-        operations.extend(gone(&old.floods, &new.floods, never).map(|k| remove(Key::Flood(k))));
-        operations.extend(gone(&old.peers, &new.peers, never).map(|k| remove(Key::Peer(k))));
+        operations.extend(removals(&old.hops, &new.hops, never).map(|k| remove(Key::Hop(k))));
+        operations.extend(removals(&old.rules, &new.rules, never).map(|k| remove(Key::Rule(k))));
+        operations.extend(removals(&old.floods, &new.floods, never).map(|k| remove(Key::Flood(k))));
+        operations.extend(removals(&old.peers, &new.peers, never).map(|k| remove(Key::Peer(k))));
     }
 
     /// The installed routes that must be removed and that match `which`.
@@ -175,8 +183,8 @@ impl<'a> Change<'a> {
     }
 
     /// Whether a route leads into a segment that is removed or moves to another domain.
-    fn leads_astray(&self, route: &Route) -> bool {
-        !self.installed.leads_to(route).is_subset(&self.stay)
+    fn targets_lost_segment(&self, route: &Route) -> bool {
+        !self.installed.leads_to(route).is_subset(&self.retained_vnis)
     }
 }
 
@@ -185,7 +193,7 @@ fn never<K, V>(_: &K, _: &V, _: &V) -> bool {
 }
 
 /// The keys to remove: those that are not wanted, and those for which `apart` forbids replacing the value in place.
-fn gone<'a, K: Ord + Copy, V>(
+fn removals<'a, K: Ord + Copy, V>(
     installed: &'a BTreeMap<K, V>,
     wanted: &'a BTreeMap<K, V>,
     apart: impl Fn(&K, &V, &V) -> bool + 'a,
@@ -197,7 +205,7 @@ fn gone<'a, K: Ord + Copy, V>(
 }
 
 /// The entries to write: those that are new or changed, and those that were removed because of `apart`.
-fn come<'a, K: Ord + Copy, V: Copy + PartialEq>(
+fn writes<'a, K: Ord + Copy, V: Copy + PartialEq>(
     installed: &'a BTreeMap<K, V>,
     wanted: &'a BTreeMap<K, V>,
     apart: impl Fn(&K, &V, &V) -> bool + 'a,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::{MemberKey, NeighbourKey, ROUTE_VIA, StationKey};
 
-use crate::table::ids::Numbers;
+use crate::table::ids::LocalIds;
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{first_prefix, members, vni_of};
 
@@ -12,7 +12,7 @@ impl Tables {
     /// The installed entries that an update of `domain` may touch: those with its local ID or one of `vnis`, other
     /// domains' routes into `vnis`, orphans left by an interrupted update, and the tunnels, which all domains share.
     /// Another domain's ports in `vnis` are included, because that domain has lost the VNI and must not send into it.
-    pub(crate) fn part(&self, domain: u32, vnis: &BTreeSet<u32>) -> Self {
+    pub(crate) fn domain_scope(&self, domain: u32, vnis: &BTreeSet<u32>) -> Self {
         let mut mine = self.orphans();
         let (own, taken): (BTreeSet<_>, BTreeSet<_>) = {
             let touched = self
@@ -70,7 +70,7 @@ impl Tables {
 
     /// A copy without orphans, and without the entries of domains whose local ID has no name. Names are lost if the
     /// `NUMBERS` pin is removed. Nothing else would remove those entries, and the ID will be reused for another domain.
-    pub(crate) fn sound(&self, numbers: &Numbers) -> Self {
+    pub(crate) fn without_orphans(&self, numbers: &LocalIds) -> Self {
         let is_named = |number: u32| numbers.name(number).is_some();
         let mut sound = self.clone();
         sound.segments.retain(|_, segment| is_named(segment.domain));
@@ -121,15 +121,15 @@ impl Tables {
             zero: [0; 2],
         };
         let neighbour = |vni| NeighbourKey { vni, address: [0; 16] };
-        let vnis = firsts(&self.stations, |key| key.vni, station)
-            .chain(firsts(&self.neighbours, |key| key.vni, neighbour))
-            .chain(firsts(&self.prefixes, vni_of, first_prefix));
+        let vnis = distinct_first_fields(&self.stations, |key| key.vni, station)
+            .chain(distinct_first_fields(&self.neighbours, |key| key.vni, neighbour))
+            .chain(distinct_first_fields(&self.prefixes, vni_of, first_prefix));
         for vni in vnis.filter(|vni| !self.segments.contains_key(vni)) {
             self.copy_segment(vni, &mut orphans);
         }
         let member = |set| MemberKey { set, index: 0 };
         let used: BTreeSet<u32> = self.domains.values().flat_map(|d| [d.egress, d.ingress]).collect();
-        for set in firsts(&self.rules, |key| key.set, member).filter(|set| !used.contains(set)) {
+        for set in distinct_first_fields(&self.rules, |key| key.set, member).filter(|set| !used.contains(set)) {
             orphans.rules.extend(members(&self.rules, set));
         }
         let used: BTreeSet<u32> = self.segments.values().map(|segment| segment.router).collect();
@@ -140,11 +140,11 @@ impl Tables {
             }
         }
         let used: BTreeSet<u32> = self.routes.values().map(|route| route.set).collect();
-        for set in firsts(&self.hops, |key| key.set, member).filter(|set| !used.contains(set)) {
+        for set in distinct_first_fields(&self.hops, |key| key.set, member).filter(|set| !used.contains(set)) {
             orphans.hops.extend(members(&self.hops, set));
         }
         let used: BTreeSet<u32> = self.segments.values().map(|segment| segment.flood).collect();
-        for set in firsts(&self.floods, |key| key.set, member).filter(|set| !used.contains(set)) {
+        for set in distinct_first_fields(&self.floods, |key| key.set, member).filter(|set| !used.contains(set)) {
             orphans.floods.extend(members(&self.floods, set));
         }
         orphans
@@ -152,7 +152,7 @@ impl Tables {
 }
 
 /// The distinct values of the first field of a map's keys, found without visiting every key.
-fn firsts<K: Ord, V>(
+fn distinct_first_fields<K: Ord, V>(
     map: &BTreeMap<K, V>,
     first: impl Fn(&K) -> u32,
     lowest: impl Fn(u32) -> K,
@@ -308,11 +308,11 @@ mod tests {
         };
         let mut red = Tables::default();
         add(&mut red, 1, 10, 20);
-        assert_eq!(everything.part(1, &BTreeSet::new()), hosts(red.clone()));
-        assert_eq!(everything.part(1, &[10, 99].into()), hosts(red.clone()));
+        assert_eq!(everything.domain_scope(1, &BTreeSet::new()), hosts(red.clone()));
+        assert_eq!(everything.domain_scope(1, &[10, 99].into()), hosts(red.clone()));
 
         // Domain 2 takes over domain 1's segment, so domain 1's port in it and its route into it are selected too.
-        let taken = everything.part(2, &[10].into());
+        let taken = everything.domain_scope(2, &[10].into());
         assert!(taken.ports.contains_key(&10) && taken.stations.keys().any(|key| key.vni == 10));
         assert!(taken.routes.contains_key(&route_key(1001, 1)), "{:?}", taken.routes);
         assert!(!taken.routes.contains_key(&route_key(1001, 2)) && !taken.domains.contains_key(&1));
@@ -321,7 +321,7 @@ mod tests {
         orphaned.segments.remove(&20);
         orphaned.domains.remove(&2);
         orphaned.ports.remove(&20);
-        let part = orphaned.part(1, &BTreeSet::new());
+        let part = orphaned.domain_scope(1, &BTreeSet::new());
         let mut all = everything.clone();
         all.segments.remove(&20);
         all.domains.remove(&2);
@@ -342,16 +342,19 @@ mod tests {
             endpoint: None,
         };
         let everything = two();
-        let both = Numbers::from_iter([(1, name("red")), (2, name("blue"))]);
-        assert_eq!(everything.sound(&both), everything);
+        let both = LocalIds::from_iter([(1, name("red")), (2, name("blue"))]);
+        assert_eq!(everything.without_orphans(&both), everything);
         let mut more = everything.clone();
         add_entries(&mut more, 30);
         more.rules.insert(MemberKey { set: 5, index: 0 }, RULE);
-        assert_eq!(more.sound(&both), everything);
+        assert_eq!(more.without_orphans(&both), everything);
 
         let mut red = Tables::default();
         add(&mut red, 1, 10, 20);
         red.vteps.clone_from(&everything.vteps);
-        assert_eq!(everything.sound(&Numbers::from_iter([(1, name("red"))])), red);
+        assert_eq!(
+            everything.without_orphans(&LocalIds::from_iter([(1, name("red"))])),
+            red
+        );
     }
 }

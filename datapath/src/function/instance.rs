@@ -8,7 +8,7 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Map, MapData, MapType, PerCpuArray};
 use overlay::function::{Config, FunctionManifest, LIST_KEY};
 
-use super::check::{self, Unfit};
+use super::check::{self, InvalidFunction};
 use super::verifier::{self, Program};
 
 /// The counters that a function declares.
@@ -20,7 +20,7 @@ pub(super) fn load(
     manifest: &FunctionManifest,
     config: &Config,
     context: &MapData,
-) -> Result<(Program, Counters), Unfit> {
+) -> Result<(Program, Counters), InvalidFunction> {
     let (program, mut maps) = check::load_object(object, Some(context))?;
     if let Some(map) = maps.get("fabric_config") {
         set_values(map, &config.values).map_err(|error| format!("fabric_config: {error}"))?;

@@ -9,7 +9,7 @@ mod error;
 mod instance;
 mod instructions;
 mod layout;
-mod placed;
+mod slot_contents;
 mod slots;
 mod source;
 pub(crate) mod steps;
@@ -22,11 +22,11 @@ use datapath_common::{Domain, FUNCTION_OPEN, FUNCTION_PACKET, Function, slot};
 use membership::id::Label;
 use overlay::name::DomainName;
 
-pub use check::{Unfit, check_portable};
+pub use check::{InvalidFunction, check_portable};
 pub use error::FunctionError;
 pub use layout::check_layout;
 
-use self::placed::Placed;
+use self::slot_contents::SlotContents;
 use self::slots::Chains;
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
@@ -75,7 +75,7 @@ pub struct LoadedFunction {
 #[derive(Debug, Default)]
 pub(crate) struct Functions {
     chains: Chains,
-    placed: Placed,
+    expected: SlotContents,
 }
 
 impl Functions {
@@ -90,7 +90,7 @@ impl Functions {
         let mut found = Vec::new();
         for (slot, position) in self.chains.slots() {
             let Some(function) = entries.get(&slot) else { continue };
-            let domain = state.numbers.name(function.domain).map(|name| name.domain.clone());
+            let domain = state.ids.name(function.domain).map(|name| name.domain.clone());
             if let (Some(domain), Some(name)) = (domain, name_of(function)) {
                 found.push(LoadedFunction {
                     domain,
@@ -122,7 +122,7 @@ impl Functions {
         path: &Path,
         fail: FailMode,
     ) -> Result<LoadedFunction, FunctionError> {
-        let number = Self::domain_number(state, domain)?;
+        let number = Self::domain_id(state, domain)?;
         let program = check::load(path)?;
         let entry = Function {
             domain: number,
@@ -144,11 +144,11 @@ impl Functions {
             }
             None => {
                 let position = self.append(state, number, hook, &program, entry)?;
-                self.decide_again(state, number)?;
+                self.write_chains(state, number)?;
                 position
             }
         };
-        self.note_functions(state)?;
+        self.record_slots(state)?;
         Ok(LoadedFunction {
             domain: domain.clone(),
             name: name.clone(),
@@ -174,11 +174,11 @@ impl Functions {
                 name: name.clone(),
             });
         };
-        let (number, hook) = (Self::domain_number(state, domain)?, gone.hook);
+        let (number, hook) = (Self::domain_id(state, domain)?, gone.hook);
         let gone = self.chains.slot(number, hook, gone.position);
         let members = self.members(state, number, hook, |slot| slot != gone)?;
         self.move_chain(state, number, hook, &members)?;
-        Ok(self.note_functions(state)?)
+        Ok(self.record_slots(state)?)
     }
 
     /// The programs and entries of a chain, in order, for the slots that `wanted` accepts.
@@ -192,7 +192,7 @@ impl Functions {
         let mut members = Vec::new();
         for slot in self.chains.get(number, hook).slots().filter(|slot| wanted(*slot)) {
             if let Some(entry) = state.maps.functions.get(&slot)? {
-                members.push((verifier::program_of(&state.maps.chain, slot)?, entry));
+                members.push((verifier::program_in_slot(&state.maps.chain, slot)?, entry));
             }
         }
         Ok(members)
@@ -210,7 +210,7 @@ impl Functions {
         let old = self.chains.get(number, hook);
         let fresh = match u32::try_from(members.len()) {
             Ok(0) | Err(_) => slots::Chain::NONE,
-            Ok(count) => self.chains.free(hook).ok_or(FunctionError::NoRoom)?.with(count),
+            Ok(count) => self.chains.free(hook).ok_or(FunctionError::NoRoom)?.with_count(count),
         };
         for ((program, entry), to) in members.iter().zip(fresh.slots()) {
             if let Err(error) = Self::place(state, to, program, *entry) {
@@ -219,7 +219,7 @@ impl Functions {
             }
         }
         self.chains.set(number, hook, fresh);
-        self.decide_again(state, number)?;
+        self.write_chains(state, number)?;
         grace::wait();
         Ok(Self::clear(state, old.slots())?)
     }
@@ -242,51 +242,51 @@ impl Functions {
         }
         let position = chain.count();
         Self::place(state, chain.first() + position, program, entry)?;
-        self.chains.set(number, hook, chain.with(position + 1));
+        self.chains.set(number, hook, chain.with_count(position + 1));
         Ok(position)
     }
 
     /// Fills an unused slot: first the metadata, then the program.
     fn place(state: &MapState, slot: u32, program: &verifier::Program, entry: Function) -> Result<(), Error> {
-        let put = |stopped: crate::sys::bpf_syscall::Stopped| stopped.error;
+        let put = |stopped: crate::sys::bpf_syscall::BatchError| stopped.error;
         state.maps.functions.put(&[(slot, entry)]).map_err(put)?;
-        state.maps.chain.put(&[(slot, program.number())]).map_err(put)
+        state.maps.chain.put(&[(slot, program.fd())]).map_err(put)
     }
 
     fn clear(state: &MapState, slots: impl Iterator<Item = u32>) -> Result<(), Error> {
         let slots: Vec<u32> = slots.collect();
-        let stopped = |stopped: crate::sys::bpf_syscall::Stopped| stopped.error;
+        let stopped = |stopped: crate::sys::bpf_syscall::BatchError| stopped.error;
         state.maps.chain.remove(&slots).map_err(stopped)?;
         state.maps.functions.remove(&slots).map_err(stopped)
     }
 
     /// Writes the domain's chains to its map entry, if it is installed, and invalidates its cached flows.
-    fn decide_again(&mut self, state: &mut MapState, number: u32) -> Result<(), Error> {
+    fn write_chains(&mut self, state: &mut MapState, number: u32) -> Result<(), Error> {
         let Some(domain) = state.installed.tables().domains.get(&number) else {
             return Ok(());
         };
-        let domain = self.chains.written(number, *domain);
-        state.obey(&[
+        let domain = self.chains.with_chains(number, *domain);
+        state.apply(&[
             Operation::Put(Entry::Domain(number, domain)),
             Operation::Bump(slot::domain(number)),
         ])
     }
 
-    fn domain_number(state: &MapState, domain: &DomainName) -> Result<u32, FunctionError> {
+    fn domain_id(state: &MapState, domain: &DomainName) -> Result<u32, FunctionError> {
         let name = Name {
             domain: domain.clone(),
             endpoint: None,
         };
-        let number = state.numbers.number(&name);
+        let number = state.ids.id(&name);
         number.ok_or_else(|| FunctionError::NoDomain(domain.clone()))
     }
 
     /// Recovers the chains from the kernel's maps, and clears the slots that a crashed daemon left half-written. While
     /// `upgrading`, those slots are kept, because the other build's tables may reference them.
-    pub(crate) fn find_functions(&mut self, state: &MapState, upgrading: bool) -> Result<(), Error> {
+    pub(crate) fn read_back(&mut self, state: &MapState, upgrading: bool) -> Result<(), Error> {
         let entries = state.maps.functions.read()?;
         let is_filled = |slot: u32| matches!(state.maps.chain.get(&slot), Ok(Some(_)));
-        let (chains, stale) = Chains::of(&entries, &state.installed.tables().domains, is_filled);
+        let (chains, stale) = Chains::recover(&entries, &state.installed.tables().domains, is_filled);
         self.chains = chains;
         if !upgrading {
             if !stale.is_empty() {
@@ -294,13 +294,13 @@ impl Functions {
             }
             Self::clear(state, stale.into_iter())?;
         }
-        self.note_functions(state)
+        self.record_slots(state)
     }
 
     /// Sets the chain fields of a domain's entry in `tables`.
-    pub(crate) fn with_functions(&self, number: u32, tables: &mut Tables) {
+    pub(crate) fn set_chains(&self, number: u32, tables: &mut Tables) {
         if let Some(domain) = tables.domains.get_mut(&number) {
-            *domain = self.chains.written(number, *domain);
+            *domain = self.chains.with_chains(number, *domain);
         }
     }
 }
@@ -337,7 +337,7 @@ fn name_of(function: &Function) -> Option<Label> {
 }
 
 /// The encoded chain that a domain's entry holds for a hook.
-fn word(domain: &Domain, hook: FunctionHook) -> u32 {
+fn encoded_chain(domain: &Domain, hook: FunctionHook) -> u32 {
     match hook {
         FunctionHook::Flow => domain.chain_flow,
         FunctionHook::Packet => domain.chain_packet,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::{CHAIN_LENGTH, CHAIN_SLOTS, Domain, Function};
 
-use super::{FunctionHook, hook_of, word};
+use super::{FunctionHook, encoded_chain, hook_of};
 
 /// A range of slots: its first slot and the number in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,7 +34,7 @@ impl Chain {
     }
 
     /// The same range with `count` slots in use.
-    pub(super) fn with(self, count: u32) -> Self {
+    pub(super) fn with_count(self, count: u32) -> Self {
         Self { count, ..self }
     }
 
@@ -43,7 +43,7 @@ impl Chain {
     }
 
     /// The encoding used in the domain's map entry.
-    fn word(self) -> u32 {
+    fn encode(self) -> u32 {
         match self.count {
             0 => 0,
             count => self.first << 8 | count,
@@ -61,7 +61,7 @@ impl Chains {
     /// A crash while a chain is being moved leaves two copies, and the one that the domain's entry references wins. If
     /// that entry is in another build's tables, the copy with more loaded programs wins, because a partial copy is
     /// never the active one.
-    pub(super) fn of(
+    pub(super) fn recover(
         entries: &BTreeMap<u32, Function>,
         domains: &BTreeMap<u32, Domain>,
         is_filled: impl Fn(u32) -> bool,
@@ -70,10 +70,10 @@ impl Chains {
         for run in (0..CHAIN_SLOTS).step_by(CHAIN_LENGTH as usize) {
             let Some(function) = entries.get(&run) else { continue };
             let (domain, hook) = (function.domain, hook_of(function));
-            let in_force = domains.get(&domain).map(|domain| word(domain, hook));
+            let active = domains.get(&domain).map(|domain| encoded_chain(domain, hook));
             let known = (run..run + CHAIN_LENGTH).take_while(|slot| entries.contains_key(slot));
             let count = |slots: usize| u32::try_from(slots).unwrap_or(0);
-            let chain = match in_force {
+            let chain = match active {
                 Some(word) if word >> 8 == run => (word & 0xff).min(count(known.count())),
                 Some(_) => 0,
                 None => count(known.take_while(|slot| is_filled(*slot)).count()),
@@ -136,10 +136,10 @@ impl Chains {
     }
 
     /// Returns the domain's map entry with its chain fields set.
-    pub(super) fn written(&self, number: u32, domain: Domain) -> Domain {
+    pub(super) fn with_chains(&self, number: u32, domain: Domain) -> Domain {
         Domain {
-            chain_flow: self.get(number, FunctionHook::Flow).word(),
-            chain_packet: self.get(number, FunctionHook::Packet).word(),
+            chain_flow: self.get(number, FunctionHook::Flow).encode(),
+            chain_packet: self.get(number, FunctionHook::Packet).encode(),
             ..domain
         }
     }
@@ -182,12 +182,12 @@ mod tests {
                 function(1 + slot / 16, if slot == 8 { FUNCTION_PACKET } else { 0 }),
             )
         });
-        let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(2, 8 << 8 | 1))].into(), |_| true);
+        let (chains, stale) = Chains::recover(&entries.into(), &[(1, domain(2, 8 << 8 | 1))].into(), |_| true);
         assert_eq!(stale, Vec::<u32>::new());
         assert_eq!(chains.get(1, FunctionHook::Flow), Chain { first: 0, count: 2 });
         assert_eq!(chains.get(1, FunctionHook::Packet), Chain { first: 8, count: 1 });
         assert_eq!(chains.get(2, FunctionHook::Flow), Chain { first: 16, count: 3 });
-        assert_eq!(chains.written(1, domain(0, 0)), domain(2, 8 << 8 | 1));
+        assert_eq!(chains.with_chains(1, domain(0, 0)), domain(2, 8 << 8 | 1));
         assert_eq!(chains.free(FunctionHook::Packet), Some(Chain { first: 24, count: 0 }));
         let last = CHAIN_SLOTS - CHAIN_LENGTH;
         assert_eq!(chains.free(FunctionHook::Flow), Some(Chain { first: last, count: 0 }));
@@ -199,7 +199,7 @@ mod tests {
         // Domain 1's chain is active in slots 0 and 1, and was being copied to slot 8. Domain 2 has two leftovers: slot
         // 17, whose range lacks its first slot (16), and slot 24, which was never activated.
         let entries = [0, 1, 8, 17, 24].map(|slot| (slot, function(if slot < 16 { 1 } else { 2 }, 0)));
-        let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(2, 0)), (2, domain(0, 0))].into(), |_| {
+        let (chains, stale) = Chains::recover(&entries.into(), &[(1, domain(2, 0)), (2, domain(0, 0))].into(), |_| {
             true
         });
         assert_eq!(stale, [8, 17, 24]);
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(chains.get(2, FunctionHook::Flow), Chain::NONE);
         // The last function was written to its slot, but the domain's entry was not updated.
         let entries = [0, 1].map(|slot| (slot, function(1, 0)));
-        let (chains, stale) = Chains::of(&entries.into(), &[(1, domain(1, 0))].into(), |_| true);
+        let (chains, stale) = Chains::recover(&entries.into(), &[(1, domain(1, 0))].into(), |_| true);
         assert_eq!((chains.get(1, FunctionHook::Flow).count, stale), (1, vec![1]));
     }
 
@@ -222,7 +222,7 @@ mod tests {
             (&[0, 1, 2, 8, 9], &[0, 1, 2], Chain { first: 8, count: 2 }),
             (&[8, 9, 16], &[], Chain { first: 8, count: 2 }),
         ] {
-            let (chains, stale) = Chains::of(&entries(slots), &BTreeMap::new(), |slot| !empty.contains(&slot));
+            let (chains, stale) = Chains::recover(&entries(slots), &BTreeMap::new(), |slot| !empty.contains(&slot));
             assert_eq!(
                 chains.get(1, FunctionHook::Flow),
                 expected,
@@ -238,7 +238,7 @@ mod tests {
         for number in 0..CHAIN_SLOTS / CHAIN_LENGTH {
             let hook = [FunctionHook::Flow, FunctionHook::Packet][number as usize % 2];
             let free = chains.free(hook).expect("a free run");
-            chains.set(number, hook, free.with(1));
+            chains.set(number, hook, free.with_count(1));
         }
         assert_eq!(chains.free(FunctionHook::Flow), None);
         assert_eq!(chains.free(FunctionHook::Packet), None);

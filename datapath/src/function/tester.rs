@@ -11,7 +11,7 @@ use datapath_common::step::{STEP_MIRRORS, STEP_STATEFUL, STEP_WRITES};
 use etherparse::{Ethernet2Header, NetSlice, SlicedPacket, TcpHeaderSlice, UdpHeader, ip_number};
 use overlay::function::{Config, FunctionManifest};
 
-use super::check::{self, Unfit};
+use super::check::{self, InvalidFunction};
 use super::instance::{self, Counters};
 use super::verifier::{self, Program};
 use crate::lower::steps::function_flags;
@@ -32,7 +32,7 @@ pub struct Tester {
 
 /// What a function did with a frame.
 #[derive(Debug, Default)]
-pub struct Tested {
+pub struct TestOutcome {
     /// The packet's addresses, if it is IP.
     pub tuple: Option<Tuple>,
     /// The verdict's name, `skipped` or `failed`.
@@ -49,7 +49,7 @@ pub struct Tested {
 
 impl Tester {
     /// Loads a function with all checks that a host makes.
-    pub fn load(object: &[u8], manifest: &FunctionManifest, config: &Config) -> Result<Self, Unfit> {
+    pub fn load(object: &[u8], manifest: &FunctionManifest, config: &Config) -> Result<Self, InvalidFunction> {
         check::check_portable(object)?;
         let context =
             Array::create(1, 0).map_err(|error| format!("cannot create an eBPF map, which needs root: {error}"))?;
@@ -64,7 +64,7 @@ impl Tester {
     }
 
     /// Runs the function on an Ethernet frame.
-    pub fn run(&mut self, frame: &[u8]) -> io::Result<Tested> {
+    pub fn run(&mut self, frame: &[u8]) -> io::Result<TestOutcome> {
         let mut headers = parse(frame).map_err(io::Error::other)?;
         let (source, destination) = (
             (ip(headers.source), headers.ports[0]).into(),
@@ -85,10 +85,10 @@ impl Tester {
             .entry(if reply { reverse } else { forward })
             .or_insert(Some([0; 4]));
         let Some(state) = *flow else {
-            return Ok(Tested {
+            return Ok(TestOutcome {
                 tuple,
                 verdict: "skipped",
-                ..Tested::default()
+                ..TestOutcome::default()
             });
         };
         self.context
@@ -105,17 +105,17 @@ impl Tester {
         let verdict = verifier::run(&self.program, frame)?;
         let context = self.context.get(&0, 0).map_err(io::Error::other)?;
         if !context.is_valid(&headers, verdict, self.flags) {
-            return Ok(Tested {
+            return Ok(TestOutcome {
                 tuple,
                 verdict: "failed",
                 failure: Some(failure(&context, &headers, verdict, self.flags)),
-                ..Tested::default()
+                ..TestOutcome::default()
             });
         }
         if self.flags & STEP_STATEFUL != 0 {
             *flow = (verdict != abi::DONE).then_some(context.state);
         }
-        Ok(Tested {
+        Ok(TestOutcome {
             tuple,
             verdict: ["next", "drop", "done", "mirror", "reply"][verdict as usize],
             failure: None,

@@ -12,7 +12,7 @@ use nix::libc;
 use super::instructions;
 use crate::bpf::object;
 use crate::error::Error;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 
 /// Commands of bpf(2) (`enum bpf_cmd`).
 const UPDATE: libc::c_long = 2;
@@ -21,9 +21,9 @@ const TEST_RUN: libc::c_long = 10;
 const BTF_LOAD: libc::c_long = 18;
 const PROGRAM_BY_ID: libc::c_long = 13;
 /// Size of the verifier log buffer.
-const LOG: usize = 1 << 20;
+const LOG_SIZE: usize = 1 << 20;
 /// Number of lines to show from the end of the log, where the error is.
-const LINES: usize = 4;
+const LOG_LINES: usize = 4;
 /// The type in [`static_function_btf`].
 const STATIC_FUNCTION: u32 = 3;
 
@@ -50,7 +50,7 @@ impl Program {
     }
 
     /// The file descriptor, as written into a program array.
-    pub(super) fn number(&self) -> u32 {
+    pub(super) fn fd(&self) -> u32 {
         self.descriptor.as_raw_fd().cast_unsigned()
     }
 }
@@ -89,8 +89,8 @@ pub(super) fn load(
         Err(e) if e.raw_os_error() == Some(libc::EPERM) => return Err(e.to_string()),
         Err(_) => {}
     }
-    let mut log = vec![0; LOG];
-    load_with(kind, instructions, licence, &mut log).map_err(|error| words(&error, &log, source))
+    let mut log = vec![0; LOG_SIZE];
+    load_with(kind, instructions, licence, &mut log).map_err(|error| error_message(&error, &log, source))
 }
 
 fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u8]) -> io::Result<OwnedFd> {
@@ -124,7 +124,7 @@ fn load_with(kind: Kind, instructions: &[bpf_insn], licence: &CStr, log: &mut [u
     };
     // SAFETY: the instructions, licence, function info and log buffer have the given sizes and outlive the call.
     let ask = || unsafe { bpf(PROGRAM_LOAD, &mut load) };
-    let descriptor = object::verified(ask, |error| error.raw_os_error() == Some(libc::EAGAIN))?;
+    let descriptor = object::retry_verifier(ask, |error| error.raw_os_error() == Some(libc::EAGAIN))?;
     // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
@@ -173,7 +173,7 @@ pub(super) fn run(program: &Program, frame: &[u8]) -> io::Result<u32> {
         rest: [u64; 7],
     }
     let mut run = Run {
-        program: program.number(),
+        program: program.fd(),
         size: frame.len() as u32,
         data: frame.as_ptr() as u64,
         ..Run::default()
@@ -183,14 +183,14 @@ pub(super) fn run(program: &Program, frame: &[u8]) -> io::Result<u32> {
 }
 
 /// Builds an error message from the end of the verifier log.
-fn words(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) -> String {
+fn error_message(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) -> String {
     let end = log.iter().position(|byte| *byte == 0).unwrap_or(log.len());
     let text = String::from_utf8_lossy(log.get(..end).unwrap_or_default()).into_owned();
-    let said = |line: &&str| {
+    let is_relevant = |line: &&str| {
         !line.starts_with("processed ") && !line.starts_with("verification time") && !line.starts_with("stack depth")
     };
-    let lines: Vec<&str> = text.lines().filter(said).collect();
-    let last = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().filter(is_relevant).collect();
+    let last = lines.get(lines.len().saturating_sub(LOG_LINES)..).unwrap_or_default();
     let mut instructions = lines
         .iter()
         .rev()
@@ -203,9 +203,9 @@ fn words(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<String>) 
 }
 
 /// Opens the program in a slot of `CHAIN`.
-pub(super) fn program_of(chain: &Elements<u32, u32>, slot: u32) -> Result<Program, Error> {
+pub(super) fn program_in_slot(chain: &MapHandle<u32, u32>, slot: u32) -> Result<Program, Error> {
     match chain.get(&slot)? {
-        Some(id) => program_with(id),
+        Some(id) => program_by_id(id),
         None => {
             let error = io::Error::from_raw_os_error(libc::ENOENT);
             Err(Error::map("read", "CHAIN")(MapError::IoError(error)))
@@ -214,7 +214,7 @@ pub(super) fn program_of(chain: &Elements<u32, u32>, slot: u32) -> Result<Progra
 }
 
 /// Opens a program by its kernel ID.
-pub(super) fn program_with(id: u32) -> Result<Program, Error> {
+pub(super) fn program_by_id(id: u32) -> Result<Program, Error> {
     #[repr(C)]
     struct ById {
         id: u32,

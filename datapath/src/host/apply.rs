@@ -13,18 +13,18 @@ use tracing::{debug, info, warn};
 
 use super::datapath::Datapath;
 use crate::bpf::attach::Hook;
-use crate::bpf::maps::{Maps, NUMBERS_MAX};
+use crate::bpf::maps::{LOCAL_IDS_MAX, Maps};
 use crate::diff::diff;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Ground, Interfaces, Tunnels, keep_tunnels_of, lower, number_tunnels};
-use crate::port::binding::Surroundings;
+use crate::lower::{Inputs, Interfaces, Tunnels, assign_tunnel_ids, keep_tunnels_of, lower};
+use crate::port::binding::HostInterfaces;
 use crate::port::carrier;
-use crate::port::setup::{PortState, Workbench};
-use crate::sys::bpf_syscall::Stopped;
+use crate::port::setup::{PortSetup, PortState};
+use crate::sys::bpf_syscall::BatchError;
 use crate::sys::links::owner_of;
-use crate::table::ids::{DomainNumbers, Numbers};
+use crate::table::ids::{DomainIds, LocalIds};
 use crate::table::registry::{Entry, Key, Operation, Tables};
 use crate::table::tables::address;
 use crate::underlay::nexthop::{self, Ends};
@@ -47,34 +47,34 @@ impl Datapath {
     pub async fn apply(&mut self, wanted: &Forwarding) -> Result<Applied, Error> {
         self.reconnect()?;
         self.recover()?;
-        let numbers = self.assign(wanted)?;
+        let numbers = self.assign_ids(wanted)?;
         self.links = self.netlink.links().await?;
-        let (interfaces, ports) = self.ready_ports(wanted, numbers.domain).await?;
+        let (interfaces, ports) = self.set_up_ports(wanted, numbers.domain).await?;
 
         let vnis = wanted.networks.values().map(|segment| segment.vni.get()).collect();
-        let mine = self.state.installed.tables().part(numbers.domain, &vnis);
+        let mine = self.state.installed.tables().domain_scope(numbers.domain, &vnis);
         let tunnels = self.tunnels(wanted, &mine).await?;
-        let ground = Ground {
-            numbers: &numbers,
+        let inputs = Inputs {
+            ids: &numbers,
             interfaces: &interfaces,
             tunnels: &tunnels,
             installed: &mine,
-            everything: self.state.installed.tables(),
-            fresh: &mut self.state.fresh,
+            all_installed: self.state.installed.tables(),
+            set_ids: &mut self.state.set_ids,
         };
-        let mut tables = lower(wanted, ground);
-        self.functions.with_functions(numbers.domain, &mut tables);
+        let mut tables = lower(wanted, inputs);
+        self.functions.set_chains(numbers.domain, &mut tables);
         // A full gateway or load balancer map must not block a policy change, so this error is returned last.
         let edge = self
             .apply_edge(&wanted.domain, LocalEdge::new(wanted, &numbers, &tunnels))
             .await;
-        let operations = change(&self.state.installed, &mine, &mut tables);
-        self.here.remove(&wanted.domain);
+        let operations = domain_operations(&self.state.installed, &mine, &mut tables);
+        self.local_stations.remove(&wanted.domain);
         self.steps.apply(&mut self.state, wanted, &numbers, &interfaces)?;
-        let done = self.state.obey(&operations);
-        self.shut(wanted, &operations).await?;
+        let done = self.state.apply(&operations);
+        self.release_interfaces(wanted, &operations).await?;
         self.links = self.netlink.links().await?;
-        self.device_setup().keep_devices(false).await?;
+        self.device_setup().reconcile(false).await?;
         if mine.peers != tables.peers {
             self.attach_underlay(&tables.peers).await?;
         }
@@ -87,8 +87,8 @@ impl Datapath {
         let waits = |endpoint: &EndpointName| matches!(ports.get(endpoint), Some(PortState::Waiting(_)));
         self.ports.watch.set(self.node, wanted, waits, &self.links);
         done?;
-        self.monitors.audited.set(wanted);
-        self.remember(wanted);
+        self.monitors.audit_rules.set(wanted);
+        self.save_local_stations(wanted);
         debug!(domain = %wanted.domain, operations = operations.len(), "applied");
         Ok(Applied {
             operations: operations.len() + edge?,
@@ -98,19 +98,19 @@ impl Datapath {
 
     /// If the installed state is unknown, reads it back from the maps and invalidates the flow cache.
     pub(crate) fn recover(&mut self) -> Result<(), Error> {
-        if self.state.unknown {
+        if self.state.needs_read_back {
             info!("reading back what is installed");
             self.state.installed = Installed::new(self.state.maps.read()?);
             self.state.maps.bump_all()?;
             self.edges.protected = None;
             self.find_functions()?;
-            self.state.unknown = false;
+            self.state.needs_read_back = false;
         }
         Ok(())
     }
 
     /// Assigns local IDs to a domain and its ports, and stores them before any table uses them.
-    pub(crate) fn assign(&mut self, wanted: &Forwarding) -> Result<DomainNumbers, Error> {
+    pub(crate) fn assign_ids(&mut self, wanted: &Forwarding) -> Result<DomainIds, Error> {
         self.assign_names(&wanted.domain, wanted.ports.keys())
     }
 
@@ -118,69 +118,64 @@ impl Datapath {
         &mut self,
         domain: &DomainName,
         endpoints: impl ExactSizeIterator<Item = &'a EndpointName>,
-    ) -> Result<DomainNumbers, Error> {
+    ) -> Result<DomainIds, Error> {
         // IDs cannot be released during an upgrade, because the other build's tables may still use them.
-        if self.state.numbers.len() + endpoints.len() >= NUMBERS_MAX as usize && !self.succession.is_pending() {
-            self.release_numbers()?;
+        if self.state.ids.len() + endpoints.len() >= LOCAL_IDS_MAX as usize && !self.upgrade.is_pending() {
+            self.release_ids()?;
         }
-        let (numbers, fresh) = self.state.numbers.assign_names(domain, endpoints);
-        if let Err(Stopped { done, error }) = self.state.maps.put_numbers(&fresh) {
+        let (numbers, fresh) = self.state.ids.assign_names(domain, endpoints);
+        if let Err(BatchError { done, error }) = self.state.maps.put_ids(&fresh) {
             let unwritten = fresh.iter().skip(done);
-            unwritten.for_each(|(number, _)| self.state.numbers.release(*number));
+            unwritten.for_each(|(number, _)| self.state.ids.release(*number));
             return Err(error);
         }
         Ok(numbers)
     }
 
     /// Releases the local IDs of deleted domains and endpoints.
-    fn release_numbers(&mut self) -> Result<(), Error> {
+    fn release_ids(&mut self) -> Result<(), Error> {
         let kept = self.functions.domains();
-        let spare = release_numbers(
-            &mut self.state.maps,
-            &mut self.state.numbers,
-            &self.state.installed,
-            kept,
-        )?;
+        let spare = release_ids(&mut self.state.maps, &mut self.state.ids, &self.state.installed, kept)?;
         self.service_drops
             .lock()
             .retain(|key, _| !spare.contains(&key.endpoint));
-        self.monitors.lost.forget(|number| spare.contains(&number));
+        self.monitors.link_drops.forget(|number| spare.contains(&number));
         Ok(())
     }
 
     /// Sets up the interfaces of all ports, as far as possible. Interfaces of other domains count as taken. Those of
     /// this domain do not, because the new tables may reassign them.
-    pub(crate) async fn ready_ports(
+    pub(crate) async fn set_up_ports(
         &mut self,
         wanted: &Forwarding,
         domain: u32,
     ) -> Result<(Interfaces, BTreeMap<EndpointName, PortState>), Error> {
-        let taken = self.taken(domain);
-        let mut workbench = Workbench {
+        let taken = self.taken_interfaces(domain);
+        let mut workbench = PortSetup {
             node: self.node,
             netlink: &self.netlink,
             stubs: &mut self.stubs,
             maps: &mut self.state.maps,
             installed: &mut self.state.installed,
             processes: &mut self.ports.processes,
-            surroundings: Surroundings {
+            host: HostInterfaces {
                 links: &self.links,
                 addresses: self.netlink.addresses().await?,
                 underlay: &self.underlay.interfaces,
                 taken,
             },
         };
-        let kept = self.ports.kept.entry(wanted.domain.clone()).or_default();
-        let ready = workbench.ready_all(wanted, kept).await;
+        let kept = self.ports.cached.entry(wanted.domain.clone()).or_default();
+        let ready = workbench.set_up_all(wanted, kept).await;
         self.ports.outdated.remove(&wanted.domain);
         if kept.is_empty() {
-            self.ports.kept.remove(&wanted.domain);
+            self.ports.cached.remove(&wanted.domain);
         }
         Ok(ready)
     }
 
     /// The interfaces that belong to domains other than `domain`, each with its owner's name for error messages.
-    pub(crate) fn taken(&self, domain: u32) -> BTreeMap<u32, String> {
+    pub(crate) fn taken_interfaces(&self, domain: u32) -> BTreeMap<u32, String> {
         let others = self
             .state
             .installed
@@ -189,12 +184,12 @@ impl Datapath {
             .iter()
             .filter(|(_, port)| port.domain != domain);
         others
-            .map(|(ifindex, port)| (*ifindex, self.words_for(port.endpoint)))
+            .map(|(ifindex, port)| (*ifindex, self.endpoint_label(port.endpoint)))
             .collect()
     }
 
-    fn words_for(&self, endpoint: u32) -> String {
-        let name = self.state.numbers.name(endpoint);
+    fn endpoint_label(&self, endpoint: u32) -> String {
+        let name = self.state.ids.name(endpoint);
         name.and_then(|name| {
             name.endpoint
                 .as_ref()
@@ -214,14 +209,14 @@ impl Datapath {
         for host in wanted.hosts.keys().filter(|host| !ends.contains_key(host)) {
             warn!(%host, "no tunnel: the peer has a different tunnel port or no address family in common with this node");
         }
-        let numbers = number_tunnels(&installed.peers, ends.values().map(|(_, remote)| *remote));
+        let numbers = assign_tunnel_ids(&installed.peers, ends.values().map(|(_, remote)| *remote));
         let tunnels: BTreeMap<u32, Ends> = ends
             .values()
             .filter_map(|ends| Some((*numbers.get(&ends.1)?, *ends)))
             .collect();
         let is_routed = |number: &u32, (local, _): &Ends| {
             let peer = installed.peers.get(number);
-            peer.is_some_and(|peer| peer.local == address(*local)) && self.underlay.follows
+            peer.is_some_and(|peer| peer.local == address(*local)) && self.underlay.routes_in_sync
         };
         let (routed, unrouted): (BTreeMap<_, _>, BTreeMap<_, _>) =
             tunnels.into_iter().partition(|(number, ends)| is_routed(number, ends));
@@ -237,12 +232,16 @@ impl Datapath {
 
     /// Cleans up interfaces that have stopped being ports of the domain. Our own veths are deleted. Other interfaces
     /// are set down and keep their stubs, which drop all traffic.
-    pub(crate) async fn shut(&mut self, wanted: &Forwarding, operations: &[Operation]) -> Result<(), Error> {
+    pub(crate) async fn release_interfaces(
+        &mut self,
+        wanted: &Forwarding,
+        operations: &[Operation],
+    ) -> Result<(), Error> {
         let is_port = |endpoint: &EndpointName| {
             let port = wanted.ports.get(endpoint);
             port.is_some_and(|port| matches!(port.binding, Binding::Namespace { .. }))
         };
-        let closed = closed(operations);
+        let closed = removed_ports(operations);
         let mut released = false;
         for link in self.links.values() {
             match owner_of(link, self.node) {
@@ -252,7 +251,7 @@ impl Datapath {
                 }
                 None if closed.contains(&link.ifindex) => {
                     // The index may have been reused by an unrelated interface.
-                    if self.stubs.runs(&self.netlink, link, Hook::FromEndpoint).await? {
+                    if self.stubs.is_attached(&self.netlink, link, Hook::FromEndpoint).await? {
                         self.netlink.down(link).await?;
                     }
                     released = true;
@@ -266,36 +265,36 @@ impl Datapath {
 }
 
 /// The operations that turn a domain's tables `mine` into `wanted`. Tunnels that other domains use are kept.
-pub(crate) fn change(installed: &Installed, mine: &Tables, wanted: &mut Tables) -> Vec<Operation> {
+pub(crate) fn domain_operations(installed: &Installed, mine: &Tables, wanted: &mut Tables) -> Vec<Operation> {
     keep_tunnels_of(&installed.tunnels_of_others(mine), mine, wanted);
     diff(mine, wanted)
 }
 
 /// Releases and returns the local IDs that are neither installed nor in `kept`. Their counters and connections are
 /// removed before their names.
-pub(crate) fn release_numbers(
+pub(crate) fn release_ids(
     maps: &mut Maps,
-    numbers: &mut Numbers,
+    numbers: &mut LocalIds,
     installed: &Installed,
     kept: impl IntoIterator<Item = u32>,
 ) -> Result<BTreeSet<u32>, Error> {
-    let mut used = installed.tables().numbers_in_use();
+    let mut used = installed.tables().local_ids_in_use();
     used.extend(kept);
-    let spare: BTreeSet<u32> = numbers.spare(&used).into_iter().collect();
+    let spare: BTreeSet<u32> = numbers.unused(&used).into_iter().collect();
     let counts = maps.drops()?;
     let stale: Vec<_> = counts
         .into_keys()
         .filter(|k| spare.contains(&k.domain) || spare.contains(&k.endpoint))
         .collect();
-    maps.forget_drops(&stale)?;
-    maps.forget_traffic(|domain| spare.contains(&domain))?;
-    maps.remove_numbers(&spare.iter().copied().collect::<Vec<_>>())?;
+    maps.remove_drops(&stale)?;
+    maps.remove_traffic_state(|domain| spare.contains(&domain))?;
+    maps.remove_ids(&spare.iter().copied().collect::<Vec<_>>())?;
     spare.iter().for_each(|number| numbers.release(*number));
     Ok(spare)
 }
 
 /// The indexes of the interfaces that these operations remove from `PORTS` and do not add again.
-fn closed(operations: &[Operation]) -> BTreeSet<u32> {
+fn removed_ports(operations: &[Operation]) -> BTreeSet<u32> {
     let mut closed = BTreeSet::new();
     for operation in operations {
         match operation {

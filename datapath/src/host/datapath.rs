@@ -13,30 +13,30 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::edge::Edges;
-use super::incremental::Here;
+use super::incremental::LocalStations;
 use super::refresh::Refresh;
-use super::status::{self, Counted, Status};
-use super::upgrade::Succession;
+use super::status::{self, CountsCache, Status};
+use super::upgrade::Upgrade;
 use crate::bpf::attach::Stubs;
 use crate::bpf::bpffs::{self, Pins};
-use crate::bpf::features::Kernel;
+use crate::bpf::expedited_rcu::ExpeditedRcu;
+use crate::bpf::features::KernelFeatures;
 use crate::bpf::load::{Loaded, load};
-use crate::bpf::maps::set_others_aside;
+use crate::bpf::maps::set_incompatible_aside;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::punt::Punts;
-use crate::bpf::rcu_expedite::Hurry;
 use crate::bpf::service::{PortId, ServiceDrops, ServiceReceiver, ServiceSender};
 use crate::config::Config;
 use crate::diff::diff;
 use crate::error::Error;
 use crate::function::Functions;
 use crate::function::steps::Steps;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::monitor::audits::AuditCount;
 use crate::monitor::drops::{self, DropCount};
 use crate::monitor::poll::Monitors;
 use crate::monitor::quotas;
-use crate::port::binding::{Surroundings, Waiting};
+use crate::port::binding::{HostInterfaces, Waiting};
 use crate::port::setup::Ports;
 use crate::sys::events::{LINKS, NEIGHBOURS, ROUTES};
 use crate::sys::links::{Owner, is_unfinished, owner_of};
@@ -48,25 +48,25 @@ use crate::underlay::interfaces::{Underlay, UnderlayMtu};
 #[derive(Debug)]
 pub struct Datapath {
     pub(crate) node: NodeId,
-    pub(crate) local: Local,
-    kernel: Kernel,
+    pub(crate) local: LocalVtep,
+    kernel: KernelFeatures,
     pub(crate) capacity: Capacity,
     pub(crate) stubs: Stubs,
     pub(crate) state: MapState,
     /// The hitless upgrade from another build.
-    pub(crate) succession: Succession,
+    pub(crate) upgrade: Upgrade,
     pub(crate) functions: Functions,
     pub(crate) steps: Steps,
     pub(crate) ports: Ports,
     pub(crate) edges: Edges,
     /// The local FDB entries of each domain whose last update succeeded, for incremental updates.
-    pub(crate) here: BTreeMap<DomainName, Here>,
+    pub(crate) local_stations: BTreeMap<DomainName, LocalStations>,
     pub(crate) netlink: Netlink,
     /// The latest snapshot of the host's interfaces.
     pub(crate) links: BTreeMap<u32, Link>,
     pub(crate) underlay: Underlay,
     pub(crate) monitors: Monitors,
-    counted: Counted,
+    counts_cache: CountsCache,
     pub(crate) service_drops: ServiceDrops,
     pub(crate) refresh: Refresh,
 }
@@ -79,15 +79,15 @@ impl Datapath {
     /// If a build with another map layout is active, it keeps forwarding: apply every domain, then call
     /// [`Datapath::take_over`].
     pub async fn open(config: Config) -> Result<Self, Error> {
-        let kernel = Kernel::probe()?;
+        let kernel = KernelFeatures::probe()?;
         if bpffs::ensure_mounted(&config.bpffs)? {
             info!(path = %config.bpffs.display(), "mounted a bpf file system");
         }
         let pins = Pins::new(&config.bpffs, config.node);
-        Hurry::end_former(&pins);
+        ExpeditedRcu::disable_leftover(&pins);
         let capacity = Capacity(config.connections);
-        set_others_aside(&pins, capacity)?;
-        let local = Local {
+        set_incompatible_aside(&pins, capacity)?;
+        let local = LocalVtep {
             ipv4: config.ipv4,
             ipv6: config.ipv6,
             port: config.port,
@@ -95,7 +95,7 @@ impl Datapath {
             strict_vxlan: config.strict_vxlan,
         };
         let Loaded { maps, ebpf } = load(&pins, &kernel, local, capacity)?;
-        let succession = Succession::begin(&pins)?;
+        let succession = Upgrade::begin(&pins)?;
         let mut datapath = Self {
             node: config.node,
             local,
@@ -105,35 +105,35 @@ impl Datapath {
                 node: config.node,
                 pins,
                 mechanism: kernel.mechanism(),
-                programs: maps.programs_id,
+                programs_id: maps.programs_id,
                 attached: BTreeSet::new(),
             },
             kernel,
             capacity,
             state: MapState::read(maps)?,
-            succession,
+            upgrade: succession,
             functions: Functions::default(),
             ports: Ports::default(),
             edges: Edges::default(),
-            here: BTreeMap::new(),
+            local_stations: BTreeMap::new(),
             netlink: Netlink::connect()?,
             links: BTreeMap::new(),
             underlay: Underlay::default(),
             monitors: Monitors::default(),
-            counted: Counted::default(),
+            counts_cache: CountsCache::default(),
             service_drops: ServiceDrops::default(),
             refresh: Refresh::subscribe()?,
         };
-        datapath.tidy()?;
+        datapath.clean_up()?;
         for unfinished in datapath.netlink.links().await?.values() {
             if is_unfinished(unfinished, datapath.node) {
                 datapath.netlink.delete(unfinished).await?;
             }
         }
         datapath.links = datapath.netlink.links().await?;
-        datapath.succeed()?;
-        datapath.device_setup().keep_devices(true).await?;
-        datapath.follow(LINKS | ROUTES | NEIGHBOURS).await?;
+        datapath.activate_unless_upgrading()?;
+        datapath.device_setup().reconcile(true).await?;
+        datapath.sync_with_kernel(LINKS | ROUTES | NEIGHBOURS).await?;
         // The caller applies all domains after opening anyway.
         datapath.refresh.changed = false;
         Ok(datapath)
@@ -178,8 +178,8 @@ impl Datapath {
             domain: domain.clone(),
             endpoint: Some(endpoint.clone()),
         };
-        let own = self.state.numbers.number(&name);
-        let mut taken = self.taken(0);
+        let own = self.state.ids.id(&name);
+        let mut taken = self.taken_interfaces(0);
         taken.retain(|ifindex, _| {
             let port = self.state.installed.tables().ports.get(ifindex);
             port.map(|port| port.endpoint) != own
@@ -187,7 +187,7 @@ impl Datapath {
         let (domain, endpoint) = (domain.clone(), endpoint.clone());
         async move {
             let netlink = Netlink::connect()?;
-            let surroundings = Surroundings {
+            let surroundings = HostInterfaces {
                 links: &netlink.links().await?,
                 addresses: netlink.addresses().await?,
                 underlay: &underlay,
@@ -210,7 +210,7 @@ impl Datapath {
             endpoint: None,
         };
         let mut owners = self.links.values().filter_map(|link| owner_of(link, self.node));
-        self.state.numbers.number(&name).is_some() || owners.any(|(of, _)| of == *domain)
+        self.state.ids.id(&name).is_some() || owners.any(|(of, _)| of == *domain)
     }
 
     /// The domains that have map entries or a veth on this host, sorted by name.
@@ -219,7 +219,7 @@ impl Datapath {
         let tables = self.state.installed.tables();
         let segments = tables.segments.values().map(|segment| segment.domain);
         let numbers: BTreeSet<u32> = segments.chain(tables.ports.values().map(|port| port.domain)).collect();
-        let installed = numbers.iter().filter_map(|number| self.state.numbers.name(*number));
+        let installed = numbers.iter().filter_map(|number| self.state.ids.name(*number));
         let owners = self.links.values().filter_map(|link| owner_of(link, self.node));
         let domains = installed.map(|name| name.domain.clone());
         domains
@@ -264,9 +264,9 @@ impl Datapath {
         let counts = self.state.maps.drops()?;
         Ok(counts
             .into_iter()
-            .chain(self.monitors.lost.counts())
+            .chain(self.monitors.link_drops.counts())
             .chain(self.service_drops.lock().clone())
-            .map(|(key, count)| drops::named(key, count, &self.state.numbers))
+            .map(|(key, count)| drops::named(key, count, &self.state.ids))
             .collect())
     }
 
@@ -276,26 +276,26 @@ impl Datapath {
         let counts = self.state.maps.audits()?;
         Ok(self
             .monitors
-            .audited
-            .named(&counts, &self.state.numbers, self.state.installed.tables()))
+            .audit_rules
+            .named(&counts, &self.state.ids, self.state.installed.tables()))
     }
 
     /// The MTU of the interfaces that tunnel packets leave through, or would if there were peers. Fails with
     /// [`Error::Address`] if no interface has a local tunnel address.
     pub fn underlay_mtu(&self) -> Result<UnderlayMtu, Error> {
-        self.underlay.carried.map_err(Error::Address)
+        self.underlay.mtu.map_err(Error::Address)
     }
 
     /// Reports the state of the datapath.
     #[must_use]
     pub fn status(&self) -> Status {
         let hooks = status::hooks(&self.stubs.pins, &self.links)
-            .inspect_err(|error| warn!(error = error.words(), "cannot read what is attached"))
+            .inspect_err(|error| warn!(error = error.with_causes(), "cannot read what is attached"))
             .unwrap_or_default();
         let counts = self
-            .counted
+            .counts_cache
             .counts(&self.state.maps, Instant::now())
-            .inspect_err(|error| warn!(error = error.words(), "cannot count connections"))
+            .inspect_err(|error| warn!(error = error.with_causes(), "cannot count connections"))
             .unwrap_or_default();
         let underlay = self
             .underlay
@@ -308,29 +308,29 @@ impl Datapath {
             fallbacks: self.kernel.fallbacks(),
             underlay: underlay.map(|link| (link.name.clone(), link.mtu)).collect(),
             devices: self.underlay.devices.status(),
-            self_test: self.monitors.streams.adds_to(self.monitors.tests.status()),
+            self_test: self.monitors.offload_test.add_to(self.monitors.self_tests.status()),
             counts,
             capacity: self.capacity.0,
             fullest_quota: quotas::fullest(&self.state, self.capacity)
-                .inspect_err(|error| warn!(error = error.words(), "cannot read the connection quotas"))
+                .inspect_err(|error| warn!(error = error.with_causes(), "cannot read the connection quotas"))
                 .unwrap_or_default(),
-            waits: self.waits(),
+            waits: self.upgrade_pending_for(),
         }
     }
 
     /// Removes orphaned entries and those of unknown domains. Also invalidates the flow cache, because the last daemon
     /// may have crashed between a change and its generation increment.
-    fn tidy(&mut self) -> Result<(), Error> {
-        let sound = self.state.installed.tables().sound(&self.state.numbers);
+    fn clean_up(&mut self) -> Result<(), Error> {
+        let sound = self.state.installed.tables().without_orphans(&self.state.ids);
         let operations = diff(self.state.installed.tables(), &sound);
-        self.state.obey(&operations)?;
+        self.state.apply(&operations)?;
         self.state.maps.bump_all()?;
         self.find_functions()?;
         self.state
             .maps
-            .forget_traffic(|domain| self.state.numbers.name(domain).is_none())?;
+            .remove_traffic_state(|domain| self.state.ids.name(domain).is_none())?;
         let sets: BTreeSet<u32> = sound.rules.keys().map(|key| key.set).collect();
-        self.state.maps.forget_audits_but(&sets)
+        self.state.maps.retain_audits(&sets)
     }
 }
 

@@ -63,7 +63,7 @@ impl Datapath {
             .and_then(|()| map.put(&Vec::from_iter(uplinks.clone())))
             .map_err(|stopped| stopped.error)?;
         let domains = self.state.installed.tables().gateway_domains().into_iter();
-        self.state.obey(&Vec::from_iter(
+        self.state.apply(&Vec::from_iter(
             domains.map(|domain| Operation::Bump(slot::domain(domain))),
         ))?;
         self.attach_outside()
@@ -86,7 +86,7 @@ impl Datapath {
             (!local.edge.gateways.is_empty()).then(|| local.edge.node_addresses.clone()),
         );
         let gateways = self.state.installed.tables().gateways.clone();
-        let (number, masquerades) = (local.numbers.domain, local.masquerades());
+        let (number, masquerades) = (local.ids.domain, local.masquerades());
         if masquerades != self.state.installed.tables().host_shares.contains_key(&number) {
             self.write_shares(|domains| {
                 _ = if masquerades {
@@ -115,7 +115,7 @@ impl Datapath {
         let local = &self.edges.domains[domain];
         self.edges.shared.set(local);
         let written = self.state.maps.write_edge(local, &mut self.state.installed);
-        self.state.unknown |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));
+        self.state.needs_read_back |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));
         written
     }
 
@@ -130,7 +130,7 @@ impl Datapath {
             host_shares,
             ..Tables::default()
         });
-        self.state.obey(&diff(&installed, &wanted, []))
+        self.state.apply(&diff(&installed, &wanted, []))
     }
 
     pub(crate) async fn refresh_host_routes(&mut self) -> Result<(), Error> {
@@ -161,7 +161,7 @@ impl Datapath {
         let mut operations = diff(&installed, &wanted, tables.gateway_domains());
         // Write the entries that block the nodes' addresses first, so that no new route exposes a node.
         operations.sort_by_key(|it| !matches!(it, Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0 || route.flags & HOST_ROUTE_NODE != 0));
-        self.state.obey(&operations)?;
+        self.state.apply(&operations)?;
         self.attach_outside()
     }
 
@@ -194,10 +194,10 @@ impl Datapath {
                 self.stubs.attach(link, Hook::FromOutside)?;
             }
         }
-        if self.succession.is_pending() || self.edges.routed.is_none() && !allowed.is_empty() {
+        if self.upgrade.is_pending() || self.edges.routed.is_none() && !allowed.is_empty() {
             return Ok(());
         }
-        self.stubs.sweep(&self.links, Hook::ToOutside, &wanted)?;
-        self.stubs.sweep(&self.links, Hook::FromOutside, &wanted)
+        self.stubs.remove_stale(&self.links, Hook::ToOutside, &wanted)?;
+        self.stubs.remove_stale(&self.links, Hook::FromOutside, &wanted)
     }
 }

@@ -67,12 +67,12 @@ impl Datapath {
 
     /// Reads the loaded functions back from the kernel.
     pub(crate) fn find_functions(&mut self) -> Result<(), Error> {
-        self.functions.find_functions(&self.state, self.succession.is_pending())
+        self.functions.read_back(&self.state, self.upgrade.is_pending())
     }
 
     /// Fails during an upgrade, because the other build's active tables reference the chains and cannot be read.
     fn may_change(&mut self) -> Result<(), FunctionError> {
-        if self.succession.is_pending() {
+        if self.upgrade.is_pending() {
             return Err(FunctionError::Succession);
         }
         Ok(self.recover()?)

@@ -9,17 +9,17 @@ use tracing::debug;
 
 use super::apply::Applied;
 use super::datapath::Datapath;
-use crate::diff::installed::{Installed, StationOf};
+use crate::diff::installed::{Installed, StationId};
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Ground, Interfaces, lower_some};
+use crate::lower::{Inputs, Interfaces, lower_incremental};
 use crate::port::carrier;
 use crate::port::setup::PortState;
 use crate::table::registry::{Operation, Tables};
 use crate::table::tables::{address, first_prefix, members};
 
 /// One domain's FDB entries that are local to this host.
-pub(crate) type Here = BTreeMap<(Vni, Mac), FdbEntry>;
+pub(crate) type LocalStations = BTreeMap<(Vni, Mac), FdbEntry>;
 
 impl Datapath {
     /// Like [`Datapath::apply`], but incremental: updates only the FDB entries, ports and rules that `change` covers.
@@ -28,7 +28,7 @@ impl Datapath {
     pub async fn apply_change(&mut self, change: &Change) -> Result<Applied, Error> {
         let domain = &change.forwarding.domain;
         let whole = || Error::Whole(domain.clone());
-        if self.state.unknown {
+        if self.state.needs_read_back {
             return Err(whole());
         }
         // If the domain has no network on this host, the change already holds its complete desired state.
@@ -43,9 +43,9 @@ impl Datapath {
         }
         self.reconnect()?;
         // The entry is restored only on success, so a failure forces a full update.
-        let here = self.here.remove(domain).ok_or_else(whole)?;
+        let here = self.local_stations.remove(domain).ok_or_else(whole)?;
         let wanted = with_stations(change, here);
-        let numbers = self.assign(&wanted)?;
+        let numbers = self.assign_ids(&wanted)?;
         // An empty change requests a check of the ports.
         let is_empty = change.stations.is_empty() && change.endpoints.is_empty() && change.previous_rules.is_none();
         let needs_check = is_empty || self.ports.outdated.contains(domain);
@@ -55,39 +55,39 @@ impl Datapath {
             Some(ports) => ports,
             None => {
                 self.links = self.netlink.links().await?;
-                self.ready_ports(&wanted, numbers.domain).await?
+                self.set_up_ports(&wanted, numbers.domain).await?
             }
         };
-        let stations = concerned(change, &wanted);
+        let stations = affected_stations(change, &wanted);
         let mine = self
             .state
             .installed
-            .part_of(numbers.domain, &wanted, &stations)
+            .incremental_scope(numbers.domain, &wanted, &stations)
             .ok_or_else(whole)?;
         let tunnels = self.tunnels(&wanted, &mine).await?;
-        let ground = Ground {
-            numbers: &numbers,
+        let inputs = Inputs {
+            ids: &numbers,
             interfaces: &interfaces,
             tunnels: &tunnels,
             installed: &mine,
-            everything: self.state.installed.tables(),
-            fresh: &mut self.state.fresh,
+            all_installed: self.state.installed.tables(),
+            set_ids: &mut self.state.set_ids,
         };
-        let mut tables = lower_some(&wanted, change.previous_rules.as_deref(), ground).ok_or_else(whole)?;
-        self.functions.with_functions(numbers.domain, &mut tables);
+        let mut tables = lower_incremental(&wanted, change.previous_rules.as_deref(), inputs).ok_or_else(whole)?;
+        self.functions.set_chains(numbers.domain, &mut tables);
         let operations = operations(&self.state.installed, &mine, tables, &stations).ok_or_else(whole)?;
         let edge = self
             .apply_edge(domain, LocalEdge::new(&wanted, &numbers, &tunnels))
             .await;
         self.steps.apply(&mut self.state, &wanted, &numbers, &interfaces)?;
-        self.state.obey(&operations)?;
+        self.state.apply(&operations)?;
         let peers = self.state.installed.tables().peers.clone();
         let ports = if is_untouched {
             ports
         } else {
-            self.shut(&wanted, &operations).await?;
+            self.release_interfaces(&wanted, &operations).await?;
             self.links = self.netlink.links().await?;
-            self.device_setup().keep_devices(false).await?;
+            self.device_setup().reconcile(false).await?;
             let ports = carrier::wait(
                 &self.netlink,
                 ports,
@@ -102,9 +102,9 @@ impl Datapath {
             self.attach_underlay(&peers).await?;
         }
         if change.previous_rules.is_some() {
-            self.monitors.audited.set(&wanted);
+            self.monitors.audit_rules.set(&wanted);
         }
-        self.remember(&wanted);
+        self.save_local_stations(&wanted);
         debug!(%domain, operations = operations.len(), "changed");
         Ok(Applied {
             operations: operations.len() + edge?,
@@ -113,25 +113,25 @@ impl Datapath {
     }
 
     /// Saves a domain's local FDB entries after a successful update, for the next incremental one.
-    pub(crate) fn remember(&mut self, wanted: &Forwarding) {
+    pub(crate) fn save_local_stations(&mut self, wanted: &Forwarding) {
         let stations = wanted.stations.iter();
         let here = stations.filter(|(_, station)| station.place == Location::Here);
-        let here: Here = here.map(|(key, station)| (*key, station.clone())).collect();
+        let here: LocalStations = here.map(|(key, station)| (*key, station.clone())).collect();
         if wanted.networks.is_empty() {
-            self.here.remove(&wanted.domain);
+            self.local_stations.remove(&wanted.domain);
         } else {
-            self.here.insert(wanted.domain.clone(), here);
+            self.local_stations.insert(wanted.domain.clone(), here);
         }
     }
 
     /// The interfaces and states of the ports, if all of them are ready and unchanged.
     fn untouched_ports(&self, wanted: &Forwarding) -> Option<(Interfaces, BTreeMap<EndpointName, PortState>)> {
         let none = BTreeMap::new();
-        let kept = self.ports.kept.get(&wanted.domain).unwrap_or(&none);
+        let kept = self.ports.cached.get(&wanted.domain).unwrap_or(&none);
         let (mut interfaces, mut states) = (Interfaces::new(), BTreeMap::new());
         for (endpoint, port) in &wanted.ports {
             let mtu = wanted.networks.get(&port.network)?.mtu.into();
-            let (interface, state) = kept.get(endpoint)?.as_it_was(port, mtu)?;
+            let (interface, state) = kept.get(endpoint)?.if_unchanged(port, mtu)?;
             interfaces.insert(endpoint.clone(), interface);
             states.insert(endpoint.clone(), state);
         }
@@ -140,7 +140,7 @@ impl Datapath {
 }
 
 /// The desired state with the changed FDB entries, plus all local ones, because those depend on interfaces.
-pub(crate) fn with_stations(change: &Change, here: Here) -> Forwarding {
+pub(crate) fn with_stations(change: &Change, here: LocalStations) -> Forwarding {
     let mut stations = here;
     for (key, station) in &change.stations {
         match station {
@@ -155,7 +155,7 @@ pub(crate) fn with_stations(change: &Change, here: Here) -> Forwarding {
 }
 
 /// The FDB entries to compare: the changed ones, the local ones and the routers.
-pub(crate) fn concerned(change: &Change, wanted: &Forwarding) -> BTreeSet<StationOf> {
+pub(crate) fn affected_stations(change: &Change, wanted: &Forwarding) -> BTreeSet<StationId> {
     let keys = change.stations.keys().chain(wanted.stations.keys());
     let stations = keys.map(|(vni, mac)| (vni.get(), mac.octets()));
     let routers = wanted.networks.values().filter_map(|segment| {
@@ -171,7 +171,7 @@ pub(crate) fn operations(
     installed: &Installed,
     mine: &Tables,
     mut tables: Tables,
-    stations: &BTreeSet<StationOf>,
+    stations: &BTreeSet<StationId>,
 ) -> Option<Vec<Operation>> {
     // If an address already belongs to an FDB entry outside the change, only a full update can settle its owner.
     let is_known = |vni, mac| stations.contains(&(vni, mac));
@@ -188,13 +188,18 @@ pub(crate) fn operations(
             tables.prefixes.insert(*key, *owner);
         }
     }
-    Some(super::apply::change(installed, mine, &mut tables))
+    Some(super::apply::domain_operations(installed, mine, &mut tables))
 }
 
 impl Installed {
     /// The domain's installed entries, for an incremental update. FDB entries and their addresses are limited to
     /// `stations`. Returns `None` if the installed and desired segments differ.
-    pub(crate) fn part_of(&self, domain: u32, wanted: &Forwarding, stations: &BTreeSet<StationOf>) -> Option<Tables> {
+    pub(crate) fn incremental_scope(
+        &self,
+        domain: u32,
+        wanted: &Forwarding,
+        stations: &BTreeSet<StationId>,
+    ) -> Option<Tables> {
         let all = self.tables();
         let vnis: BTreeSet<u32> = wanted.networks.values().map(|segment| segment.vni.get()).collect();
         let own = all.segments.iter().filter(|(_, segment)| segment.domain == domain);

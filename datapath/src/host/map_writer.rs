@@ -13,52 +13,52 @@ use membership::id::NodeId;
 use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
 
-use super::apply::{change, release_numbers};
+use super::apply::{domain_operations, release_ids};
 use crate::bpf::maps::Maps;
 use crate::config::Config;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Ground, Interface, Local, Tunnels, lower, number_tunnels};
-use crate::monitor::audits::{AuditCount, Audited};
+use crate::lower::{Inputs, Interface, LocalVtep, Tunnels, assign_tunnel_ids, lower};
+use crate::monitor::audits::{AuditCount, AuditRules};
 use crate::monitor::drops::{self, DropCount};
-use crate::table::ids::{Name, Numbers};
-use crate::table::set_ids::Fresh;
+use crate::table::ids::{LocalIds, Name};
+use crate::table::set_ids::SetIds;
 
 /// Writes domains into the maps of a loaded object, and tracks their content.
-pub struct Rehearsal {
+pub struct MapWriter {
     maps: Maps,
     installed: Installed,
-    numbers: Numbers,
-    fresh: Fresh,
-    local: Local,
-    audited: Audited,
+    ids: LocalIds,
+    set_ids: SetIds,
+    local: LocalVtep,
+    audit_rules: AuditRules,
 }
 
-impl fmt::Debug for Rehearsal {
+impl fmt::Debug for MapWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Rehearsal").finish_non_exhaustive()
     }
 }
 
-impl Rehearsal {
+impl MapWriter {
     /// Opens the object's maps and reads back their content. Only the tunnel settings of `config` are used.
-    pub fn on(ebpf: &Ebpf, config: &Config) -> Result<Self, Error> {
+    pub fn open(ebpf: &Ebpf, config: &Config) -> Result<Self, Error> {
         let maps = Maps::unpinned(ebpf)?;
         let installed = Installed::new(maps.read()?);
         Ok(Self {
-            numbers: maps.read_numbers()?,
-            fresh: Fresh::above(installed.tables().highest_number()),
+            ids: maps.read_ids()?,
+            set_ids: SetIds::above(installed.tables().highest_set_id()),
             maps,
             installed,
-            local: Local {
+            local: LocalVtep {
                 ipv4: config.ipv4,
                 ipv6: config.ipv6,
                 port: config.port,
                 geneve_port: config.geneve_port,
                 strict_vxlan: config.strict_vxlan,
             },
-            audited: Audited::default(),
+            audit_rules: AuditRules::default(),
         })
     }
 
@@ -70,26 +70,26 @@ impl Rehearsal {
         interfaces: &BTreeMap<EndpointName, Interface>,
         route: impl Fn(IpAddr, IpAddr) -> Peer,
     ) -> Result<usize, Error> {
-        let (numbers, fresh) = self.numbers.assign(wanted);
-        self.maps.put_numbers(&fresh).map_err(|stopped| stopped.error)?;
+        let (numbers, fresh) = self.ids.assign(wanted);
+        self.maps.put_ids(&fresh).map_err(|stopped| stopped.error)?;
         let vnis = wanted.networks.values().map(|segment| segment.vni.get()).collect();
-        let mine = self.installed.tables().part(numbers.domain, &vnis);
+        let mine = self.installed.tables().domain_scope(numbers.domain, &vnis);
         let tunnels = self.tunnels(wanted, &mine.peers, route);
-        let ground = Ground {
-            numbers: &numbers,
+        let inputs = Inputs {
+            ids: &numbers,
             interfaces,
             tunnels: &tunnels,
             installed: &mine,
-            everything: self.installed.tables(),
-            fresh: &mut self.fresh,
+            all_installed: self.installed.tables(),
+            set_ids: &mut self.set_ids,
         };
-        let mut tables = lower(wanted, ground);
+        let mut tables = lower(wanted, inputs);
         let edge = self
             .maps
             .write_edge(&LocalEdge::new(wanted, &numbers, &tunnels), &mut self.installed)?;
-        let operations = change(&self.installed, &mine, &mut tables);
-        self.maps.obey(&operations, &mut self.installed)?;
-        self.audited.set(wanted);
+        let operations = domain_operations(&self.installed, &mine, &mut tables);
+        self.maps.apply(&operations, &mut self.installed)?;
+        self.audit_rules.set(wanted);
         Ok(operations.len() + edge)
     }
 
@@ -103,7 +103,7 @@ impl Rehearsal {
         let ends: BTreeMap<NodeId, (IpAddr, IpAddr)> = hosts
             .filter_map(|(host, vtep)| Some((*host, self.local.tunnel(vtep)?)))
             .collect();
-        let numbers = number_tunnels(installed, ends.values().map(|(_, remote)| *remote));
+        let numbers = assign_tunnel_ids(installed, ends.values().map(|(_, remote)| *remote));
         let number = |(_, remote): &(IpAddr, IpAddr)| numbers.get(remote).copied();
         let peers = ends.values();
         Tunnels {
@@ -118,14 +118,14 @@ impl Rehearsal {
     }
 
     /// Releases the local IDs of domains and endpoints that have no installed entries.
-    pub fn release_numbers(&mut self) -> Result<(), Error> {
-        release_numbers(&mut self.maps, &mut self.numbers, &self.installed, []).map(|_| ())
+    pub fn release_ids(&mut self) -> Result<(), Error> {
+        release_ids(&mut self.maps, &mut self.ids, &self.installed, []).map(|_| ())
     }
 
     /// The local ID of a domain, or of one of its endpoints.
     #[must_use]
-    pub fn number(&self, domain: &DomainName, endpoint: Option<&EndpointName>) -> Option<u32> {
-        self.numbers.number(&Name {
+    pub fn local_id(&self, domain: &DomainName, endpoint: Option<&EndpointName>) -> Option<u32> {
+        self.ids.id(&Name {
             domain: domain.clone(),
             endpoint: endpoint.cloned(),
         })
@@ -136,13 +136,13 @@ impl Rehearsal {
         let counts = self.maps.drops()?;
         Ok(counts
             .into_iter()
-            .map(|(key, count)| drops::named(key, count, &self.numbers))
+            .map(|(key, count)| drops::named(key, count, &self.ids))
             .collect())
     }
 
     /// The audit rule counters, summed over CPUs. They restart when the rules of their direction change.
     pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
         let counts = self.maps.audits()?;
-        Ok(self.audited.named(&counts, &self.numbers, self.installed.tables()))
+        Ok(self.audit_rules.named(&counts, &self.ids, self.installed.tables()))
     }
 }

@@ -19,7 +19,7 @@ use super::datapath::Datapath;
 use crate::bpf::maps::Maps;
 use crate::error::Error;
 use crate::lower::flag;
-use crate::monitor::conntrack_gc::{is_over, milliseconds, said, seconds};
+use crate::monitor::conntrack_gc::{counter_value, is_expired, milliseconds, seconds};
 use crate::monitor::nat_gc::{IMPORTED_VNI, TCP, connection_of, workload_of};
 use crate::table::ids::Name;
 use crate::table::tables::{address, ip};
@@ -28,7 +28,7 @@ impl Datapath {
     /// Exports a domain's unexpired connections whose source or destination is in one of the prefixes. This also works
     /// after the endpoint's port has been removed.
     pub fn export_connections(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedConnection>, Error> {
-        let domain = self.state.numbers.number(&Name {
+        let domain = self.state.ids.id(&Name {
             domain: domain.clone(),
             endpoint: None,
         });
@@ -37,7 +37,7 @@ impl Datapath {
             let mut entries = map.read_all()?;
             entries.retain(|(key, entry)| {
                 Some(key.domain) == domain
-                    && !is_over(*entry, now)
+                    && !is_expired(*entry, now)
                     && (covers(prefixes, key.source) || covers(prefixes, key.destination))
             });
             Ok(entries)
@@ -84,7 +84,7 @@ impl Datapath {
         domain: &DomainName,
         prefixes: &[IpNet],
     ) -> Result<Vec<TrackedTranslation>, Error> {
-        let domain = self.state.numbers.number(&Name {
+        let domain = self.state.ids.id(&Name {
             domain: domain.clone(),
             endpoint: None,
         });
@@ -154,7 +154,7 @@ impl Datapath {
     /// Exports the per-flow state that the functions in chains keep for the endpoint with these addresses.
     pub fn export_steps(&self, domain: &DomainName, prefixes: &[IpNet]) -> Result<Vec<TrackedStep>, Error> {
         let (domain, maps) = (
-            self.state.numbers.number(&Name {
+            self.state.ids.id(&Name {
                 domain: domain.clone(),
                 endpoint: None,
             }),
@@ -288,7 +288,7 @@ fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connectio
             counters
                 .get(&quota)
                 .or_else(|| before.get(&quota))
-                .map_or(0, |count| said(*count))
+                .map_or(0, |count| counter_value(*count))
         });
         let fits =
             endpoint < capacity.per_endpoint() && capacity.admits(domain, u64::from(capacity.0).saturating_sub(all));

@@ -29,7 +29,7 @@ impl Datapath {
     /// The local ID of an installed domain, and those of its egress and ingress rule sets.
     #[must_use]
     pub fn domain_ids(&self, domain: &DomainName) -> Option<(u32, [u32; 2])> {
-        let id = self.state.numbers.number(&Name {
+        let id = self.state.ids.id(&Name {
             domain: domain.clone(),
             endpoint: None,
         })?;

@@ -13,11 +13,11 @@ use overlay::object::domain::Encapsulation;
 use rtnetlink::LinkVeth;
 
 use crate::bpf::attach::Hook;
-use crate::bpf::features::Kernel;
+use crate::bpf::features::KernelFeatures;
 use crate::bpf::load::load_program;
 use crate::bpf::object::OBJECT;
 use crate::error::Error;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::sys::links::ALIAS;
 use crate::sys::netlink::{Kind, Netlink};
 use crate::sys::tunnel::Tunnel;
@@ -27,7 +27,7 @@ use crate::underlay::uplink::Uplinks;
 
 /// Checks the kernel version and capabilities, creates every map and loads one program. Returns the kernel release.
 pub fn kernel() -> Result<String, Error> {
-    let kernel = Kernel::probe()?;
+    let kernel = KernelFeatures::probe()?;
     load_program(&mut EbpfLoader::new().load(OBJECT)?, Hook::FromUnderlay.stub())?;
     Ok(kernel.release)
 }
@@ -61,7 +61,7 @@ async fn probe_modules() -> Result<Vec<&'static str>, Error> {
         let created = device::create(&netlink, NodeId::of_key(&[0; 32]), name, tunnel).await;
         missing.extend(created.is_err().then_some(name));
     }
-    missing.extend((!Kernel::probe()?.tcx && qdisc_add_clsact("lo").is_err()).then_some("sch_ingress"));
+    missing.extend((!KernelFeatures::probe()?.tcx && qdisc_add_clsact("lo").is_err()).then_some("sch_ingress"));
     Ok(missing)
 }
 
@@ -84,7 +84,7 @@ pub fn bpffs(path: &Path) -> Result<bool, Error> {
 
 /// The MTU of the interfaces that have the tunnel addresses.
 pub async fn underlay(ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<UnderlayMtu, Error> {
-    let local = Local {
+    let local = LocalVtep {
         ipv4,
         ipv6,
         port: 0,
@@ -94,7 +94,7 @@ pub async fn underlay(ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<
     let netlink = Netlink::connect()?;
     let (links, addresses) = (netlink.links().await?, netlink.addresses().await?);
     netlink
-        .carried(&local, &links, &addresses, &Uplinks::new())
+        .underlay_mtu(&local, &links, &addresses, &Uplinks::new())
         .await?
         .map_err(Error::Address)
 }

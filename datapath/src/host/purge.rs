@@ -10,7 +10,7 @@ use rtnetlink::packet_route::tc::TcHandle;
 
 use crate::bpf::attach::{self, Hook};
 use crate::bpf::bpffs::{Pins, entries, parse_hook};
-use crate::bpf::rcu_expedite::Hurry;
+use crate::bpf::expedited_rcu::ExpeditedRcu;
 use crate::error::Error;
 use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
@@ -47,7 +47,7 @@ pub(crate) async fn purge_pins(
     links: &BTreeMap<u32, Link>,
     lines: &mut Vec<String>,
 ) -> Result<(), Error> {
-    Hurry::end_former(pins);
+    ExpeditedRcu::disable_leftover(pins);
     purge_hooks(netlink, node, pins, links, lines).await?;
     purge_qdiscs(netlink, pins, links, lines).await?;
     fs::remove_dir_all(pins.node()).map_err(Error::file("remove the pins", pins.node()))?;
@@ -85,7 +85,7 @@ async fn purge_hooks(
         // The index may have been reused by an unrelated interface.
         if let (Some(link), Hook::FromEndpoint | Hook::ToEndpoint) = (link, hook)
             && link.up
-            && attach::runs(netlink, &pin, link, (hook, mechanism), node).await?
+            && attach::is_attached(netlink, &pin, link, (hook, mechanism), node).await?
         {
             match netlink.down(link).await {
                 Err(e) if e.is_gone() => {}

@@ -8,10 +8,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tracing::warn;
 
 use super::datapath::Datapath;
-use super::drift::Verify;
+use super::drift::DriftCheck;
 use crate::bpf::attach::Hook;
 use crate::error::Error;
-use crate::monitor::poll::Observed;
+use crate::monitor::poll::HostState;
 use crate::sys::events::{Events, LINKS, NEIGHBOURS, ROUTES};
 use crate::sys::netlink::Netlink;
 use crate::table::registry::{Entry, Operation};
@@ -21,41 +21,41 @@ use crate::underlay::interfaces;
 use crate::underlay::nexthop::{self, Ends};
 
 /// Minimum time between two rounds of handling kernel events, which often come in bursts.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Interval of the periodic check. It polls port namespaces and attached stubs, which have no change events, and runs a
 /// slice of conntrack GC.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A flag in `Refresh::pending`, next to the event flags: the periodic check is due.
-const LOOKS: u8 = 8;
+const POLL_DUE: u8 = 8;
 /// Number of periodic checks between two lookups of all routes. No route event reports a learned path MTU or a replaced
 /// nexthop object.
-const REROUTE: u32 = 10;
+const REROUTE_TICKS: u32 = 10;
 
 /// Kernel events and timers that wait to be handled.
 #[derive(Debug)]
 pub(crate) struct Refresh {
     events: Events,
     /// The timer of the periodic check.
-    looks: Interval,
+    poll_timer: Interval,
     /// Unhandled events; kept when `changed` is cancelled.
     pending: u8,
     /// The earliest time to handle them, which coalesces bursts.
-    settled: Instant,
-    pub(crate) verify: Verify,
+    debounce_until: Instant,
+    pub(crate) verify: DriftCheck,
     /// All domains must be applied again.
     pub(crate) changed: bool,
 }
 
 impl Refresh {
     pub(crate) fn subscribe() -> Result<Self, Error> {
-        let mut looks = tokio::time::interval(LOOK);
+        let mut looks = tokio::time::interval(POLL_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
             events: Events::subscribe()?,
-            looks,
+            poll_timer: looks,
             pending: 0,
-            settled: Instant::now(),
-            verify: Verify::default(),
+            debounce_until: Instant::now(),
+            verify: DriftCheck::default(),
             changed: false,
         })
     }
@@ -69,19 +69,19 @@ impl Datapath {
     /// always await it. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
-            self.noticed().await;
-            if self.follow_up().await {
+            self.events_pending().await;
+            if self.handle_events().await {
                 return;
             }
         }
     }
 
-    /// Resolves when [`Self::follow_up`] has work to do. Cancel-safe: pending events and timers survive cancellation.
-    pub async fn noticed(&mut self) {
+    /// Resolves when [`Self::handle_events`] has work to do. Cancel-safe: pending events and timers survive cancellation.
+    pub async fn events_pending(&mut self) {
         while !self.refresh.changed {
             self.refresh.pending |= self.refresh.events.take();
             if self.refresh.pending != 0 {
-                return tokio::time::sleep_until(self.refresh.settled).await;
+                return tokio::time::sleep_until(self.refresh.debounce_until).await;
             }
             self.wait().await;
         }
@@ -89,24 +89,24 @@ impl Datapath {
 
     /// Handles the pending events, and returns whether the caller must `apply` all domains (see [`Datapath::changed`]).
     /// Cancelling it restarts the work from the beginning, so a busy caller should let it finish.
-    pub async fn follow_up(&mut self) -> bool {
+    pub async fn handle_events(&mut self) -> bool {
         let pending = self.refresh.pending;
         if pending != 0 {
-            let rest = match self.follow(pending).await {
+            let rest = match self.sync_with_kernel(pending).await {
                 Ok(()) => {
                     self.refresh.pending = 0;
-                    SETTLE
+                    DEBOUNCE
                 }
                 Err(error) => {
-                    let error = error.words();
+                    let error = error.with_causes();
                     warn!(error, "cannot follow the kernel's interfaces and routes: trying again");
-                    LOOK
+                    POLL_INTERVAL
                 }
             };
-            self.refresh.settled = Instant::now() + rest;
+            self.refresh.debounce_until = Instant::now() + rest;
         }
         if self.refresh.changed {
-            self.ports.outdated = self.ports.kept.keys().cloned().collect();
+            self.ports.outdated = self.ports.cached.keys().cloned().collect();
         }
         std::mem::take(&mut self.refresh.changed)
     }
@@ -120,11 +120,11 @@ impl Datapath {
         let (local, links) = (&self.local, &self.links);
         let carried = self
             .netlink
-            .carried(local, links, &addresses, &self.underlay.uplinks)
+            .underlay_mtu(local, links, &addresses, &self.underlay.uplinks)
             .await?;
-        self.refresh.changed |= carried != self.underlay.carried;
-        self.underlay.carried = carried;
-        if self.succession.is_pending() {
+        self.refresh.changed |= carried != self.underlay.mtu;
+        self.underlay.mtu = carried;
+        if self.upgrade.is_pending() {
             // Keep the interfaces of tunnels that only the other build knows about.
             let attached = self.stubs.underlay()?.into_iter();
             self.underlay
@@ -140,24 +140,27 @@ impl Datapath {
             self.stubs.attach(link, Hook::FromUnderlay)?;
         }
         self.stubs
-            .sweep(&self.links, Hook::FromUnderlay, &self.underlay.interfaces)
+            .remove_stale(&self.links, Hook::FromUnderlay, &self.underlay.interfaces)
     }
 
     /// Updates underlay interfaces, routes and next hops for the event flags in `happened`. The domains' tables are not
     /// changed.
-    pub(crate) async fn follow(&mut self, mut happened: u8) -> Result<(), Error> {
+    pub(crate) async fn sync_with_kernel(&mut self, mut happened: u8) -> Result<(), Error> {
         self.reconnect()?;
         self.recover()?;
         if happened & LINKS != 0 {
             self.links = self.netlink.links().await?;
             self.refresh.changed |= self.ports.watch.differs(&self.links);
-            self.device_setup().keep_devices(false).await?;
+            self.device_setup().reconcile(false).await?;
         }
-        if happened & LOOKS != 0 {
-            self.look().await;
-            self.set_flag(KERNEL_DEVICE_BLOCKED, !self.monitors.tests.status().problems.is_empty())?;
+        if happened & POLL_DUE != 0 {
+            self.poll().await;
+            self.set_flag(
+                KERNEL_DEVICE_BLOCKED,
+                !self.monitors.self_tests.status().problems.is_empty(),
+            )?;
             self.steps.collect(&self.state)?;
-            if self.refresh.verify.looks.is_multiple_of(REROUTE) {
+            if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
                 happened |= ROUTES;
             }
         }
@@ -170,10 +173,10 @@ impl Datapath {
             let (peers, uplinks) = nexthop::route_peers(&self.netlink, &self.links, &tunnels).await?;
             self.underlay.uplinks = uplinks;
             self.attach_underlay(&peers).await?;
-            if !self.succession.is_pending() {
+            if !self.upgrade.is_pending() {
                 nexthop::release_neighbours(&self.netlink, &peers).await?;
             }
-            self.underlay.follows = true;
+            self.underlay.routes_in_sync = true;
             peers
         } else {
             nexthop::resolve_peers(&installed, &self.links, &self.netlink.neighbours().await?)
@@ -184,7 +187,7 @@ impl Datapath {
         let operations: Vec<_> = changed
             .map(|(number, peer)| Operation::Put(Entry::Peer(number, peer)))
             .collect();
-        self.state.obey(&operations)?;
+        self.state.apply(&operations)?;
         if happened & (LINKS | ROUTES) != 0 {
             self.refresh_host_routes().await?;
         }
@@ -192,17 +195,17 @@ impl Datapath {
     }
 
     /// Makes [`Self::changed`] recheck everything as soon as possible.
-    pub(crate) fn look_soon(&mut self) {
-        self.underlay.devices.look_soon();
-        self.refresh.pending |= LINKS | ROUTES | NEIGHBOURS | LOOKS;
+    pub(crate) fn schedule_full_check(&mut self) {
+        self.underlay.devices.retry_soon();
+        self.refresh.pending |= LINKS | ROUTES | NEIGHBOURS | POLL_DUE;
     }
 
-    async fn look(&mut self) {
+    async fn poll(&mut self) {
         self.stubs.repair(&self.netlink, &self.links).await;
-        if let Err(error) = self.device_setup().look_at_devices().await {
-            warn!(error = error.words(), "cannot keep the tunnel devices");
+        if let Err(error) = self.device_setup().poll().await {
+            warn!(error = error.with_causes(), "cannot keep the tunnel devices");
         }
-        let host = Observed {
+        let host = HostState {
             local: self.local,
             pins: &self.stubs.pins,
             state: &self.state,
@@ -211,7 +214,7 @@ impl Datapath {
             devices: &self.underlay.devices,
         };
         self.monitors.poll(&host).await;
-        self.verify_sometimes();
+        self.verify_if_due();
     }
 
     /// Borrows what the tunnel devices need.
@@ -223,7 +226,7 @@ impl Datapath {
             netlink: &self.netlink,
             stubs: &mut self.stubs,
             state: &mut self.state,
-            upgrading: self.succession.is_pending(),
+            upgrading: self.upgrade.is_pending(),
         }
     }
 
@@ -239,10 +242,10 @@ impl Datapath {
         if self.netlink.is_closed() {
             self.netlink = Netlink::connect()?;
         }
-        if self.refresh.events.is_over() {
+        if self.refresh.events.is_closed() {
             self.refresh.events = Events::subscribe()?;
             // Events may have been missed, so installed routes may be stale.
-            self.underlay.follows = false;
+            self.underlay.routes_in_sync = false;
         }
         Ok(())
     }
@@ -254,8 +257,8 @@ impl Datapath {
         // The interval timer keeps its deadline if this future is cancelled.
         tokio::select! {
             () = self.refresh.events.wait() => {}
-            _ = self.refresh.looks.tick() => {
-                self.refresh.pending |= LOOKS;
+            _ = self.refresh.poll_timer.tick() => {
+                self.refresh.pending |= POLL_DUE;
                 if self.ports.watch.namespace_differs() {
                     self.refresh.pending |= LINKS;
                 }

@@ -43,7 +43,7 @@ pub struct Status {
     pub waits: Option<Duration>,
 }
 
-/// The occupancy of the conntrack tables and the flow cache; up to [`COUNTED_FOR`] old.
+/// The occupancy of the conntrack tables and the flow cache; up to [`COUNTS_TTL`] old.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Connections with traffic in both directions.
@@ -60,18 +60,18 @@ pub struct Counts {
 }
 
 /// How long [`Counts`] are cached, because counting copies whole tables.
-pub const COUNTED_FOR: Duration = Duration::from_secs(10);
+pub const COUNTS_TTL: Duration = Duration::from_secs(10);
 
 /// The cached counts and their time.
 #[derive(Debug, Default)]
-pub(crate) struct Counted(Mutex<Option<(Instant, Counts)>>);
+pub(crate) struct CountsCache(Mutex<Option<(Instant, Counts)>>);
 
-impl Counted {
+impl CountsCache {
     /// Returns the cached counts, recounting if they have expired.
     pub(crate) fn counts(&self, maps: &Maps, now: Instant) -> Result<Counts, Error> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, counts)) = *last
-            && now.duration_since(at) < COUNTED_FOR
+            && now.duration_since(at) < COUNTS_TTL
         {
             return Ok(counts);
         }
@@ -83,12 +83,16 @@ impl Counted {
 
 impl Maps {
     fn count_traffic(&self, now: u32) -> Result<Counts, Error> {
-        let is_live = |connection: &Connection| !conntrack_gc::is_over(*connection, now);
+        let is_live = |connection: &Connection| !conntrack_gc::is_expired(*connection, now);
         let audits = self.audits()?;
         let counted = |key: &MemberKey| audits.get(key).map_or(0, |count| count.packets);
         Ok(Counts {
             // Above `CONNECTIONS_MAX` entries, use the counter, because reading the table would take too long.
-            connections: match self.established.get(&ESTABLISHED_DOMAIN)?.map_or(0, conntrack_gc::said) {
+            connections: match self
+                .established
+                .get(&ESTABLISHED_DOMAIN)?
+                .map_or(0, conntrack_gc::counter_value)
+            {
                 counted if counted > CONNECTIONS_MAX.into() => counted as usize,
                 _ => self.connections.count(is_live)?,
             },

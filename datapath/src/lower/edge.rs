@@ -14,9 +14,9 @@ use overlay::name::NetworkName;
 use overlay::object::gateway::GatewayMode;
 use overlay::object::load_balancer::Affinity;
 
-use super::{NOWHERE, Tunnels, flag, maglev, routes};
+use super::{NO_TUNNEL, Tunnels, flag, maglev, routes};
 use crate::sys::links::fnv1a;
-use crate::table::ids::DomainNumbers;
+use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
@@ -28,7 +28,7 @@ pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
 #[derive(Debug, Clone)]
 pub(crate) struct LocalEdge {
     pub(crate) edge: Edge,
-    pub(crate) numbers: DomainNumbers,
+    pub(crate) ids: DomainIds,
     peers: BTreeMap<NodeId, u32>,
     /// VNI and router MAC.
     pub(crate) segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
@@ -37,7 +37,7 @@ pub(crate) struct LocalEdge {
 }
 
 impl LocalEdge {
-    pub(crate) fn new(wanted: &Forwarding, numbers: &DomainNumbers, tunnels: &Tunnels) -> Self {
+    pub(crate) fn new(wanted: &Forwarding, numbers: &DomainIds, tunnels: &Tunnels) -> Self {
         let segments = wanted.networks.iter().filter_map(|(name, it)| {
             Some((
                 name.clone(),
@@ -48,7 +48,7 @@ impl LocalEdge {
         Self {
             routers: wanted.routers.values().filter(has_next_hops).cloned().collect(),
             edge: wanted.edge.clone(),
-            numbers: numbers.clone(),
+            ids: numbers.clone(),
             peers: tunnels.hosts.clone(),
             segments: segments.collect(),
         }
@@ -64,7 +64,7 @@ impl LocalEdge {
                 continue;
             };
             self.member(member, gateway, &mut tables);
-            if let Some(endpoint) = self.numbers.endpoints.get(name) {
+            if let Some(endpoint) = self.ids.endpoints.get(name) {
                 self.local_member(*endpoint, member, gateway, &mut tables);
             }
         }
@@ -75,11 +75,7 @@ impl LocalEdge {
 
     /// Whether a local endpoint is behind a gateway in mode `host`.
     pub(crate) fn masquerades(&self) -> bool {
-        let mut local = self
-            .numbers
-            .endpoints
-            .keys()
-            .filter_map(|name| self.edge.members.get(name));
+        let mut local = self.ids.endpoints.keys().filter_map(|name| self.edge.members.get(name));
         local.any(|it| {
             self.edge
                 .gateway_of(&it.network)
@@ -128,14 +124,14 @@ impl LocalEdge {
             } else {
                 gateway.failover_group()
             },
-            domain: self.numbers.domain,
+            domain: self.ids.domain,
             flags: flag(host, map::GATEWAY_HOST)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv4), map::GATEWAY_SNAT4)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv6), map::GATEWAY_SNAT6),
             nodes: std::array::from_fn(|position| match gateway.nodes.get(position) {
                 Some(Some(Location::Here)) => HERE,
-                Some(Some(Location::Host(host))) => self.peers.get(host).copied().unwrap_or(NOWHERE),
-                _ => NOWHERE,
+                Some(Some(Location::Host(host))) => self.peers.get(host).copied().unwrap_or(NO_TUNNEL),
+                _ => NO_TUNNEL,
             }),
         };
         let vnis: Vec<u32> = gateway
@@ -214,7 +210,7 @@ impl LocalEdge {
             tables.port_blocks.extend((0..).zip(usable).map(|(index, it)| {
                 (
                     BlockKey {
-                        domain: self.numbers.domain,
+                        domain: self.ids.domain,
                         endpoint,
                         v4: v4.into(),
                         index,
@@ -267,7 +263,7 @@ impl LocalEdge {
 
     fn key(&self, number: u32, address: Address) -> NatKey {
         NatKey {
-            domain: self.numbers.domain,
+            domain: self.ids.domain,
             number,
             address,
         }
@@ -275,7 +271,7 @@ impl LocalEdge {
 
     fn external(&self, vni: u32, kind: u32) -> External {
         External {
-            domain: self.numbers.domain,
+            domain: self.ids.domain,
             vni,
             kind,
             block_size: 0,

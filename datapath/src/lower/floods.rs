@@ -4,30 +4,30 @@
 use datapath_common::{FLOOD_PEER, FLOOD_PORT, FloodTarget, MemberKey};
 use overlay::forwarding::{Forwarding, Segment};
 
-use super::Ground;
-use super::groups::Bits;
+use super::Inputs;
+use super::groups::GroupBits;
 use crate::table::registry::Tables;
 
 /// Adds a segment's flood list, and returns its set ID and length. An unchanged list keeps its ID.
 pub(super) fn lower(
     wanted: &Forwarding,
     segment: &Segment,
-    ground: &mut Ground<'_>,
-    bits: &Bits,
+    inputs: &mut Inputs<'_>,
+    bits: &GroupBits,
     tables: &mut Tables,
 ) -> (u32, u32) {
-    let mut targets = ports(wanted, segment, ground, bits);
-    targets.extend(hosts(segment, ground));
+    let mut targets = ports(wanted, segment, inputs, bits);
+    targets.extend(hosts(segment, inputs));
     targets.sort_unstable();
     if targets.is_empty() {
         return (0, 0);
     }
-    let installed = ground.installed.segments.get(&segment.vni.get());
+    let installed = inputs.installed.segments.get(&segment.vni.get());
     let kept = installed
-        .filter(|segment| segment.domain == ground.numbers.domain)
+        .filter(|segment| segment.domain == inputs.ids.domain)
         .map(|segment| segment.flood)
-        .filter(|set| ground.installed.targets_of(*set) == targets);
-    let set = kept.unwrap_or_else(|| ground.number());
+        .filter(|set| inputs.installed.targets_of(*set) == targets);
+    let set = kept.unwrap_or_else(|| inputs.allocate_set_id());
     let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
     let members = (0..)
         .zip(targets)
@@ -37,7 +37,7 @@ pub(super) fn lower(
 }
 
 /// The segment's local ports that have an interface.
-fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bits) -> Vec<FloodTarget> {
+fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>, bits: &GroupBits) -> Vec<FloodTarget> {
     let here = wanted
         .ports
         .iter()
@@ -46,18 +46,18 @@ fn ports(wanted: &Forwarding, segment: &Segment, ground: &Ground<'_>, bits: &Bit
         let station = wanted.stations.get(&(port.vni, port.mac));
         Some(FloodTarget {
             kind: FLOOD_PORT,
-            target: ground.interfaces.get(name)?.ifindex,
-            endpoint: *ground.numbers.endpoints.get(name)?,
+            target: inputs.interfaces.get(name)?.ifindex,
+            endpoint: *inputs.ids.endpoints.get(name)?,
             zero: 0,
-            groups: station.map_or([0; 4], |station| bits.all(&station.groups)),
+            groups: station.map_or([0; 4], |station| bits.bitmap(&station.groups)),
         })
     });
     targets.collect()
 }
 
 /// The segment's remote hosts that have a tunnel.
-fn hosts(segment: &Segment, ground: &Ground<'_>) -> Vec<FloodTarget> {
-    let numbers = segment.members.iter().filter_map(|host| ground.tunnels.hosts.get(host));
+fn hosts(segment: &Segment, inputs: &Inputs<'_>) -> Vec<FloodTarget> {
+    let numbers = segment.members.iter().filter_map(|host| inputs.tunnels.hosts.get(host));
     let target = |number: &u32| FloodTarget {
         kind: FLOOD_PEER,
         target: *number,
@@ -74,16 +74,16 @@ mod tests {
     use membership::id::NodeId;
 
     use super::*;
-    use crate::lower::sim::{forwarding, label, on, there, to_port};
+    use crate::lower::sim::{forwarding, label, lower_onto, remote_node, to_port};
 
     #[test]
     fn flood_list_has_local_ports_and_hosts_with_a_tunnel() {
         let mut wanted = forwarding("red");
-        let first = on(&Tables::default(), &wanted);
+        let first = lower_onto(&Tables::default(), &wanted);
         let segment = wanted.networks.get_mut(&label("net")).expect("network exists");
-        segment.members = [there(), NodeId::of_key(&[99; 32])].into();
+        segment.members = [remote_node(), NodeId::of_key(&[99; 32])].into();
         segment.flood = true;
-        let second = on(&first, &wanted);
+        let second = lower_onto(&first, &wanted);
         let to_peer = FloodTarget {
             kind: FLOOD_PEER,
             target: 5,
@@ -100,7 +100,7 @@ mod tests {
             (installed.flood_targets, second.targets_of(installed.flood)),
             (2, vec![to_port(33, 0), to_peer])
         );
-        assert_eq!(on(&second, &wanted), second, "an unchanged set keeps its ID");
+        assert_eq!(lower_onto(&second, &wanted), second, "an unchanged set keeps its ID");
 
         wanted.ports.clear();
         wanted
@@ -109,7 +109,7 @@ mod tests {
             .expect("network exists")
             .members
             .clear();
-        let none = on(&second, &wanted);
+        let none = lower_onto(&second, &wanted);
         assert_eq!((none.segments[&100].flood, &none.floods), (0, &[].into()));
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use datapath_common::{Groups, ROUTER};
 use overlay::forwarding::{Direction, Forwarding, Group, Peer, Rule};
 
-use super::{Ground, rules};
+use super::{Inputs, rules};
 use crate::table::registry::Tables;
 
 /// The width of a group bitmap.
@@ -18,11 +18,11 @@ const BITS: u16 = 256;
 
 /// Maps each group that the rules reference to its bit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Bits(BTreeMap<Group, u16>);
+pub(super) struct GroupBits(BTreeMap<Group, u16>);
 
-impl Bits {
+impl GroupBits {
     /// The identity mapping: group N gets bit N.
-    pub(super) fn same(groups: impl IntoIterator<Item = Group>) -> Self {
+    pub(super) fn identity(groups: impl IntoIterator<Item = Group>) -> Self {
         Self(
             groups
                 .into_iter()
@@ -37,7 +37,7 @@ impl Bits {
     }
 
     /// The bitmap for an FDB entry's groups. Groups that no rule references have no bit.
-    pub(super) fn all(&self, groups: &BTreeSet<Group>) -> Groups {
+    pub(super) fn bitmap(&self, groups: &BTreeSet<Group>) -> Groups {
         let mut bits = [0; 4];
         groups
             .iter()
@@ -48,37 +48,42 @@ impl Bits {
 }
 
 /// Identifies an FDB entry by VNI and MAC address.
-type StationOf = (u32, [u8; 6]);
+type StationId = (u32, [u8; 6]);
 
 /// The FDB entries that exist both before and after an update, keyed by their installed bitmap and their new groups
 /// (bit N for group N). The value is the first entry with that key, and whether other entries have the key too.
-type Stay = BTreeMap<(Groups, Groups), (StationOf, bool)>;
+type Retained = BTreeMap<(Groups, Groups), (StationId, bool)>;
 
 /// Chooses the bits for a full update.
-pub(super) fn choose(wanted: &Forwarding, ground: &Ground<'_>) -> Bits {
+pub(super) fn choose(wanted: &Forwarding, inputs: &Inputs<'_>) -> GroupBits {
     let groups = referenced(&wanted.rules);
-    let stay = entries_that_stay(wanted, ground, &groups);
-    let by_rules = by_rules(&wanted.rules, ground);
-    let installed = ground.installed.domains.get(&ground.numbers.domain);
-    let default_stays = installed.is_some_and(|domain| domain.flags == rules::default(wanted));
+    let stay = retained_entries(wanted, inputs, &groups);
+    let by_rules = by_rules(&wanted.rules, inputs);
+    let installed = inputs.installed.domains.get(&inputs.ids.domain);
+    let default_stays = installed.is_some_and(|domain| domain.flags == rules::default_flags(wanted));
     if let Some(bits) = &by_rules
         && default_stays
         && changes_at_most(1, bits, &stay)
     {
         return bits.clone();
     }
-    by_members(&groups, &stay, by_rules.as_ref(), ground)
+    by_members(&groups, &stay, by_rules.as_ref(), inputs)
 }
 
 /// Chooses the bits for an incremental update, where `wanted` and `ground` hold only some FDB entries. Returns `None`
 /// if a full update is needed. If `previous` rules are replaced, the new ones must use the same groups, and no entry
 /// may change groups.
-pub(super) fn choose_for_some(wanted: &Forwarding, previous: Option<&[Rule]>, ground: &Ground<'_>) -> Option<Bits> {
+pub(super) fn choose_incremental(
+    wanted: &Forwarding,
+    previous: Option<&[Rule]>,
+    inputs: &Inputs<'_>,
+) -> Option<GroupBits> {
     let groups = referenced(&wanted.rules);
-    let bits = by_rules(previous.unwrap_or(&wanted.rules), ground).filter(|bits| bits.0.keys().eq(&groups))?;
-    let domain = ground.installed.domains.get(&ground.numbers.domain)?;
-    let stay = entries_that_stay(wanted, ground, &groups);
-    (domain.flags == rules::default(wanted) && changes_at_most(previous.is_none().into(), &bits, &stay)).then_some(bits)
+    let bits = by_rules(previous.unwrap_or(&wanted.rules), inputs).filter(|bits| bits.0.keys().eq(&groups))?;
+    let domain = inputs.installed.domains.get(&inputs.ids.domain)?;
+    let stay = retained_entries(wanted, inputs, &groups);
+    (domain.flags == rules::default_flags(wanted) && changes_at_most(previous.is_none().into(), &bits, &stay))
+        .then_some(bits)
 }
 
 /// The groups that the rules reference.
@@ -93,20 +98,20 @@ fn referenced(rules: &[Rule]) -> BTreeSet<Group> {
     groups.flatten().collect()
 }
 
-fn entries_that_stay(wanted: &Forwarding, ground: &Ground<'_>, groups: &BTreeSet<Group>) -> Stay {
-    let same = Bits::same(groups.iter().copied());
+fn retained_entries(wanted: &Forwarding, inputs: &Inputs<'_>, groups: &BTreeSet<Group>) -> Retained {
+    let same = GroupBits::identity(groups.iter().copied());
     let stations = wanted.stations.iter();
-    let comes: BTreeMap<StationOf, Groups> = stations
-        .map(|((vni, mac), station)| ((vni.get(), mac.octets()), same.all(&station.groups)))
+    let comes: BTreeMap<StationId, Groups> = stations
+        .map(|((vni, mac), station)| ((vni.get(), mac.octets()), same.bitmap(&station.groups)))
         .collect();
-    let installed = ground.installed;
+    let installed = inputs.installed;
     let is_mine = |vni: u32| {
         installed
             .segments
             .get(&vni)
-            .is_some_and(|s| s.domain == ground.numbers.domain)
+            .is_some_and(|s| s.domain == inputs.ids.domain)
     };
-    let mut stay = Stay::new();
+    let mut stay = Retained::new();
     for (key, value) in &installed.stations {
         let station = (key.vni, key.mac);
         if let Some(comes) = comes.get(&station)
@@ -121,9 +126,9 @@ fn entries_that_stay(wanted: &Forwarding, ground: &Ground<'_>, groups: &BTreeSet
 }
 
 /// The bit assignment under which the desired rules equal the installed ones, if there is one.
-fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
-    let domain = ground.installed.domains.get(&ground.numbers.domain)?;
-    let same = Bits::same(referenced(wanted));
+fn by_rules(wanted: &[Rule], inputs: &Inputs<'_>) -> Option<GroupBits> {
+    let domain = inputs.installed.domains.get(&inputs.ids.domain)?;
+    let same = GroupBits::identity(referenced(wanted));
     let (mut bits, mut given) = (BTreeMap::new(), BTreeMap::new());
     let mut agree = |group: u16, bit: u16| {
         if group >= BITS || bit >= BITS {
@@ -133,7 +138,7 @@ fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
     };
     for (direction, set) in [(Direction::Egress, domain.egress), (Direction::Ingress, domain.ingress)] {
         let wanted = rules::list(wanted, direction, &same)?;
-        let installed = ground.installed.rules_of(set);
+        let installed = inputs.installed.rules_of(set);
         if wanted.len() != installed.len() {
             return None;
         }
@@ -148,19 +153,19 @@ fn by_rules(wanted: &[Rule], ground: &Ground<'_>) -> Option<Bits> {
             }
         }
     }
-    Some(Bits(bits))
+    Some(GroupBits(bits))
 }
 
 /// Whether this assignment changes the bitmaps of at most `most` FDB entries. `most` is 0 or 1.
-fn changes_at_most(most: usize, bits: &Bits, stay: &Stay) -> bool {
-    let mut looked_at = [0; 4];
-    bits.0.values().for_each(|bit| set(&mut looked_at, *bit));
+fn changes_at_most(most: usize, bits: &GroupBits, stay: &Retained) -> bool {
+    let mut tested = [0; 4];
+    bits.0.values().for_each(|bit| set(&mut tested, *bit));
     let mut changed = BTreeSet::new();
     for ((has, comes), (station, are_more)) in stay {
         let mut wanted = [0; 4];
         let groups = bits.0.iter().filter(|(group, _)| is_in(*comes, **group));
         groups.for_each(|(_, bit)| set(&mut wanted, *bit));
-        if and(*has, looked_at) != wanted {
+        if and(*has, tested) != wanted {
             changed.insert(*station);
             if *are_more {
                 return false;
@@ -170,7 +175,7 @@ fn changes_at_most(most: usize, bits: &Bits, stay: &Stay) -> bool {
     changed.len() <= most
 }
 
-fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground: &Ground<'_>) -> Bits {
+fn by_members(groups: &BTreeSet<Group>, stay: &Retained, hint: Option<&GroupBits>, inputs: &Inputs<'_>) -> GroupBits {
     let mut free: BTreeSet<u16> = (0..BITS).collect();
     let mut bits = BTreeMap::new();
     let mut others = Vec::new();
@@ -197,16 +202,16 @@ fn by_members(groups: &BTreeSet<Group>, stay: &Stay, hint: Option<&Bits>, ground
             None => others.push(*group),
         }
     }
-    let mut used = looked_at(ground.installed);
+    let mut used = tested_bits(inputs.installed);
     stay.keys().for_each(|(has, _)| used = or(used, *has));
     // Prefer unused bits. Reassigning a used one makes the domain deny all traffic during the update.
     let (unused, last): (Vec<u16>, Vec<u16>) = free.into_iter().partition(|bit| !is_in(used, *bit));
     bits.extend(others.into_iter().zip(unused.into_iter().chain(last)));
-    Bits(bits)
+    GroupBits(bits)
 }
 
 /// The group bits that the rules in `tables` test.
-pub(crate) fn looked_at(tables: &Tables) -> Groups {
+pub(crate) fn tested_bits(tables: &Tables) -> Groups {
     let mut bits = [0; 4];
     for rule in tables.rules.values() {
         set(&mut bits, rule.subject);

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use super::{flag, is_link_local, routes};
 use crate::sys::host_routes::HostRoute;
 use crate::sys::links::fnv1a;
-use crate::sys::netlink::{Link, Owned};
+use crate::sys::netlink::{InterfaceAddress, Link};
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
@@ -28,7 +28,7 @@ const UNREACHABLE: map::HostRoute = map::HostRoute {
 /// The host's interfaces and addresses, and its lowest port for masquerading.
 pub(crate) struct Host<'a> {
     pub(crate) links: &'a BTreeMap<u32, Link>,
-    pub(crate) addresses: &'a [Owned],
+    pub(crate) addresses: &'a [InterfaceAddress],
     pub(crate) first_port: u32,
 }
 
@@ -95,7 +95,7 @@ impl Host<'_> {
                 && !it.ip.is_loopback()
                 && !it.tentative
         });
-        let rank = |it: &&Owned| {
+        let rank = |it: &&InterfaceAddress| {
             let near = IpNet::new(it.ip, it.prefix).is_ok_and(|subnet| subnet.contains(&hop));
             (
                 it.deprecated,
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn source_is_neither_tentative_nor_deprecated() {
-        let owned = |ip: &str, tentative, deprecated| Owned {
+        let owned = |ip: &str, tentative, deprecated| InterfaceAddress {
             ifindex: 2,
             ip: ip.parse().unwrap(),
             prefix: 64,

@@ -27,12 +27,12 @@ use overlay::forwarding::{Forwarding, Rule, Segment};
 use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::Encapsulation;
 
-pub(crate) use groups::{and, looked_at, or, without};
-pub(crate) use tunnels::{Local, Tunnels, keep_tunnels_of, number_tunnels};
+pub(crate) use groups::{and, or, tested_bits, without};
+pub(crate) use tunnels::{LocalVtep, Tunnels, assign_tunnel_ids, keep_tunnels_of};
 
-use crate::table::ids::DomainNumbers;
+use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
-use crate::table::set_ids::Fresh;
+use crate::table::set_ids::SetIds;
 use crate::table::tables::address;
 
 /// The host side of a port's interface, attached and ready.
@@ -47,63 +47,67 @@ pub struct Interface {
 }
 
 /// The tunnel ID in FDB entries whose host has no tunnel. It is never allocated, so packets to them have no route.
-pub(crate) const NOWHERE: u32 = u32::MAX - 1;
+pub(crate) const NO_TUNNEL: u32 = u32::MAX - 1;
 
 /// The interfaces of the ports that have one.
 pub(crate) type Interfaces = BTreeMap<EndpointName, Interface>;
 
 /// The host's current state, as input for lowering a domain.
 #[derive(Debug)]
-pub(crate) struct Ground<'a> {
-    pub(crate) numbers: &'a DomainNumbers,
+pub(crate) struct Inputs<'a> {
+    pub(crate) ids: &'a DomainIds,
     pub(crate) interfaces: &'a Interfaces,
     pub(crate) tunnels: &'a Tunnels,
     /// The installed entries that an update of this domain may touch.
     pub(crate) installed: &'a Tables,
     /// The installed entries of all domains.
-    pub(crate) everything: &'a Tables,
-    pub(crate) fresh: &'a mut Fresh,
+    pub(crate) all_installed: &'a Tables,
+    pub(crate) set_ids: &'a mut SetIds,
 }
 
-impl Ground<'_> {
-    fn number(&mut self) -> u32 {
-        self.fresh.number(|number| self.everything.has_number(number))
+impl Inputs<'_> {
+    fn allocate_set_id(&mut self) -> u32 {
+        self.set_ids.allocate(|number| self.all_installed.has_set_id(number))
     }
 }
 
 /// Like [`lower`], but for only the FDB entries in `wanted`. Returns `None` if their group bits depend on the other
 /// entries.
-pub(crate) fn lower_some(wanted: &Forwarding, previous_rules: Option<&[Rule]>, ground: Ground<'_>) -> Option<Tables> {
-    let bits = groups::choose_for_some(wanted, previous_rules, &ground)?;
-    Some(lower_with(wanted, ground, &bits))
+pub(crate) fn lower_incremental(
+    wanted: &Forwarding,
+    previous_rules: Option<&[Rule]>,
+    inputs: Inputs<'_>,
+) -> Option<Tables> {
+    let bits = groups::choose_incremental(wanted, previous_rules, &inputs)?;
+    Some(lower_with(wanted, inputs, &bits))
 }
 
 /// Computes the tables of one domain. A port without an interface is left out, so it can neither send nor receive. An
-/// FDB entry whose host has no tunnel points to [`NOWHERE`].
-pub(crate) fn lower(wanted: &Forwarding, ground: Ground<'_>) -> Tables {
-    let bits = groups::choose(wanted, &ground);
-    lower_with(wanted, ground, &bits)
+/// FDB entry whose host has no tunnel points to [`NO_TUNNEL`].
+pub(crate) fn lower(wanted: &Forwarding, inputs: Inputs<'_>) -> Tables {
+    let bits = groups::choose(wanted, &inputs);
+    lower_with(wanted, inputs, &bits)
 }
 
-fn lower_with(wanted: &Forwarding, mut ground: Ground<'_>, bits: &groups::Bits) -> Tables {
-    let vteps = ground.tunnels.peers.iter().map(|(number, peer)| (peer.remote, *number));
+fn lower_with(wanted: &Forwarding, mut inputs: Inputs<'_>, bits: &groups::GroupBits) -> Tables {
+    let vteps = inputs.tunnels.peers.iter().map(|(number, peer)| (peer.remote, *number));
     let mut tables = Tables {
-        peers: ground.tunnels.peers.clone(),
+        peers: inputs.tunnels.peers.clone(),
         vteps: vteps.collect(),
         ..Tables::default()
     };
     if wanted.networks.is_empty() {
         return tables;
     }
-    rules::lower(wanted, &mut ground, bits, &mut tables);
-    let routers = routes::lower(wanted, &mut ground, &mut tables);
+    rules::lower(wanted, &mut inputs, bits, &mut tables);
+    let routers = routes::lower(wanted, &mut inputs, &mut tables);
     for (network, segment) in &wanted.networks {
-        let mut value = lower_segment(wanted, network, segment, ground.numbers.domain, &routers);
-        (value.flood, value.flood_targets) = floods::lower(wanted, segment, &mut ground, bits, &mut tables);
+        let mut value = lower_segment(wanted, network, segment, inputs.ids.domain, &routers);
+        (value.flood, value.flood_targets) = floods::lower(wanted, segment, &mut inputs, bits, &mut tables);
         tables.segments.insert(segment.vni.get(), value);
     }
-    lower_ports(wanted, &ground, &mut tables);
-    stations::lower(wanted, &ground, bits, &mut tables);
+    lower_ports(wanted, &inputs, &mut tables);
+    stations::lower(wanted, &inputs, bits, &mut tables);
     tables
 }
 
@@ -148,13 +152,13 @@ fn lower_segment(
     }
 }
 
-fn lower_ports(wanted: &Forwarding, ground: &Ground<'_>, tables: &mut Tables) {
+fn lower_ports(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Tables) {
     for (name, port) in &wanted.ports {
-        let (interface, endpoint) = (ground.interfaces.get(name), ground.numbers.endpoints.get(name));
+        let (interface, endpoint) = (inputs.interfaces.get(name), inputs.ids.endpoints.get(name));
         if let (Some(interface), Some(endpoint)) = (interface, endpoint) {
             let (vni, mac) = (port.vni.get(), port.mac.octets());
             let value = map::Port {
-                domain: ground.numbers.domain,
+                domain: inputs.ids.domain,
                 endpoint: *endpoint,
                 vni,
                 flags: port_flags(*interface)

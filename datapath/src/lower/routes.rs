@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use overlay::forwarding::{Forwarding, Route, Router};
 use overlay::name::{NetworkName, RouterName};
 
-use super::Ground;
+use super::Inputs;
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
@@ -28,7 +28,7 @@ enum Target {
 type Content = BTreeMap<Prefix<map::RouteKey>, Target>;
 
 /// Adds the routes of the local segments' routers, and returns the router IDs. An unchanged router keeps its ID.
-pub(super) fn lower<'a>(wanted: &'a Forwarding, ground: &mut Ground<'_>, tables: &mut Tables) -> Routers<'a> {
+pub(super) fn lower<'a>(wanted: &'a Forwarding, inputs: &mut Inputs<'_>, tables: &mut Tables) -> Routers<'a> {
     let mut numbers = Routers::new();
     for name in wanted.networks.values().filter_map(|segment| segment.router.as_ref()) {
         let Some(router) = wanted.routers.get(name).filter(|_| !numbers.contains_key(name)) else {
@@ -36,16 +36,16 @@ pub(super) fn lower<'a>(wanted: &'a Forwarding, ground: &mut Ground<'_>, tables:
         };
         let content = content(wanted, router);
         let given: BTreeSet<u32> = numbers.values().copied().collect();
-        let candidates = installed_as(router, ground);
+        let candidates = installed_ids(router, inputs);
         let kept = candidates
             .into_iter()
-            .find(|number| !given.contains(number) && installed_content(ground.installed, *number) == content);
+            .find(|number| !given.contains(number) && installed_content(inputs.installed, *number) == content);
         let number = match kept {
             Some(number) => {
-                keep(number, ground.installed, tables);
+                keep(number, inputs.installed, tables);
                 number
             }
-            None => install(content, ground, tables),
+            None => install(content, inputs, tables),
         };
         numbers.insert(name, number);
     }
@@ -53,10 +53,10 @@ pub(super) fn lower<'a>(wanted: &'a Forwarding, ground: &mut Ground<'_>, tables:
 }
 
 /// The IDs under which the domain's installed segments reference this router.
-fn installed_as(router: &Router, ground: &Ground<'_>) -> BTreeSet<u32> {
-    let segments = ground.installed.segments.values();
+fn installed_ids(router: &Router, inputs: &Inputs<'_>) -> BTreeSet<u32> {
+    let segments = inputs.installed.segments.values();
     segments
-        .filter(|s| s.domain == ground.numbers.domain && s.router != 0 && s.router_mac == router.mac.octets())
+        .filter(|s| s.domain == inputs.ids.domain && s.router != 0 && s.router_mac == router.mac.octets())
         .map(|segment| segment.router)
         .collect()
 }
@@ -117,8 +117,8 @@ fn keep(number: u32, installed: &Tables, tables: &mut Tables) {
 }
 
 /// Adds the routes under a new router ID, and returns it. Routes with the same next hops share a set.
-fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u32 {
-    let number = ground.number();
+fn install(content: Content, inputs: &mut Inputs<'_>, tables: &mut Tables) -> u32 {
+    let number = inputs.allocate_set_id();
     let mut sets: Vec<(Vec<map::Hop>, u32)> = Vec::new();
     for (mut key, target) in content {
         key.data.router = number.to_be_bytes();
@@ -143,7 +143,7 @@ fn install(content: Content, ground: &mut Ground<'_>, tables: &mut Tables) -> u3
                 let known = sets.iter().find(|(known, _)| *known == hops).map(|(_, set)| *set);
                 let count = u32::try_from(hops.len()).unwrap_or(u32::MAX);
                 let set = known.unwrap_or_else(|| {
-                    let set = if hops.is_empty() { 0 } else { ground.number() };
+                    let set = if hops.is_empty() { 0 } else { inputs.allocate_set_id() };
                     let members = (0..)
                         .zip(&hops)
                         .map(|(index, hop)| (map::MemberKey { set, index }, *hop));

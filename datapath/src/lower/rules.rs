@@ -5,8 +5,8 @@ use ipnet::IpNet;
 use overlay::forwarding::{Action, Direction, Forwarding, Peer, Protocol, Rule};
 use overlay::object::domain::DefaultPolicy;
 
-use super::Ground;
-use super::groups::Bits;
+use super::Inputs;
+use super::groups::GroupBits;
 use crate::table::registry::Tables;
 use crate::table::tables::{PREFIX_HEAD, address, trie_length};
 
@@ -16,25 +16,25 @@ const UDP: u16 = 17;
 const SCTP: u16 = 132;
 
 /// Every destination port.
-const EVERY: (u16, u16) = (0, u16::MAX);
+const ALL_PORTS: (u16, u16) = (0, u16::MAX);
 /// An empty port range.
-const NONE: (u16, u16) = (1, 0);
+const NO_PORTS: (u16, u16) = (1, 0);
 
 /// Adds the domain's default action and both rule lists. An unchanged list keeps its set ID. If any rule cannot be
 /// lowered, none is installed and the domain denies all traffic.
-pub(super) fn lower(wanted: &Forwarding, ground: &mut Ground<'_>, bits: &Bits, tables: &mut Tables) {
-    let number = ground.numbers.domain;
-    let installed = ground.installed.domains.get(&number);
+pub(super) fn lower(wanted: &Forwarding, inputs: &mut Inputs<'_>, bits: &GroupBits, tables: &mut Tables) {
+    let number = inputs.ids.domain;
+    let installed = inputs.installed.domains.get(&number);
     let lists = [Direction::Egress, Direction::Ingress].map(|direction| list(&wanted.rules, direction, bits));
-    let can_be_said = lists.iter().all(Option::is_some);
-    let [egress, ingress] = lists.map(|list| list.filter(|_| can_be_said).unwrap_or_default());
+    let is_encodable = lists.iter().all(Option::is_some);
+    let [egress, ingress] = lists.map(|list| list.filter(|_| is_encodable).unwrap_or_default());
     let domain = map::Domain {
-        flags: if can_be_said { default(wanted) } else { 0 },
+        flags: if is_encodable { default_flags(wanted) } else { 0 },
         slot: map::slot::domain(number),
         egress_rules: count(&egress),
-        egress: set(egress, installed.map(|domain| domain.egress), ground, tables),
+        egress: add_set(egress, installed.map(|domain| domain.egress), inputs, tables),
         ingress_rules: count(&ingress),
-        ingress: set(ingress, installed.map(|domain| domain.ingress), ground, tables),
+        ingress: add_set(ingress, installed.map(|domain| domain.ingress), inputs, tables),
         chain_flow: installed.map_or(0, |domain| domain.chain_flow),
         chain_packet: installed.map_or(0, |domain| domain.chain_packet),
     };
@@ -42,7 +42,7 @@ pub(super) fn lower(wanted: &Forwarding, ground: &mut Ground<'_>, bits: &Bits, t
 }
 
 /// The default action for connections that match no rule, encoded for `Domain::flags`.
-pub(super) fn default(wanted: &Forwarding) -> u32 {
+pub(super) fn default_flags(wanted: &Forwarding) -> u32 {
     match wanted.default_policy {
         DefaultPolicy::Allow => map::DOMAIN_ALLOW,
         DefaultPolicy::Deny => 0,
@@ -54,12 +54,12 @@ fn count(rules: &[map::Rule]) -> u32 {
 }
 
 /// Adds a rule list and returns its set ID, reusing the `installed` ID if the rules are unchanged.
-fn set(rules: Vec<map::Rule>, installed: Option<u32>, ground: &mut Ground<'_>, tables: &mut Tables) -> u32 {
+fn add_set(rules: Vec<map::Rule>, installed: Option<u32>, inputs: &mut Inputs<'_>, tables: &mut Tables) -> u32 {
     if rules.is_empty() {
         return 0;
     }
-    let kept = installed.filter(|set| *set != 0 && ground.installed.rules_of(*set) == rules);
-    let set = kept.unwrap_or_else(|| ground.number());
+    let kept = installed.filter(|set| *set != 0 && inputs.installed.rules_of(*set) == rules);
+    let set = kept.unwrap_or_else(|| inputs.allocate_set_id());
     let members = (0..)
         .zip(rules)
         .map(|(index, rule)| (map::MemberKey { set, index }, rule));
@@ -73,7 +73,7 @@ fn set(rules: Vec<map::Rule>, installed: Option<u32>, ground: &mut Ground<'_>, t
 /// Consecutive rules of one policy share a policy number, and the eBPF programs evaluate them together. A policy with a
 /// conflict has several versions, and the programs count the versions that allow a packet. Each version's rules must
 /// therefore be contiguous under one number, so a new number starts whenever the version decreases.
-pub(super) fn list(rules: &[Rule], direction: Direction, bits: &Bits) -> Option<Vec<map::Rule>> {
+pub(super) fn list(rules: &[Rule], direction: Direction, bits: &GroupBits) -> Option<Vec<map::Rule>> {
     let mut policy = 0;
     let mut before: Option<&Rule> = None;
     let mut lowered = Vec::new();
@@ -82,12 +82,12 @@ pub(super) fn list(rules: &[Rule], direction: Direction, bits: &Bits) -> Option<
             policy += 1;
         }
         before = Some(rule);
-        lowered.push(one(rule, policy, bits)?);
+        lowered.push(lower_rule(rule, policy, bits)?);
     }
     Some(lowered)
 }
 
-fn one(rule: &Rule, policy: u32, bits: &Bits) -> Option<map::Rule> {
+fn lower_rule(rule: &Rule, policy: u32, bits: &GroupBits) -> Option<map::Rule> {
     let subject = match rule.subject {
         None => map::ANY,
         Some(group) => bits.of(group)?,
@@ -125,27 +125,27 @@ fn action(action: Action) -> u16 {
 fn protocol(protocol: &Protocol, action: Action) -> (u16, (u16, u16)) {
     let ports = |range: &std::ops::RangeInclusive<u16>| {
         if range.is_empty() {
-            NONE
+            NO_PORTS
         } else {
             (*range.start(), *range.end())
         }
     };
     let kind = |kind: u8| u16::from(kind) << 8;
     match protocol {
-        Protocol::Any => (map::ANY, EVERY),
+        Protocol::Any => (map::ANY, ALL_PORTS),
         Protocol::Tcp(range) => (TCP, ports(range)),
         Protocol::Udp(range) => (UDP, ports(range)),
         Protocol::Sctp(range) => (SCTP, ports(range)),
-        Protocol::Icmp(None, None) => (map::ICMP_OF_FAMILY, EVERY),
+        Protocol::Icmp(None, None) => (map::ICMP_OF_FAMILY, ALL_PORTS),
         Protocol::Icmp(Some(t), None) => (map::ICMP_OF_FAMILY, (kind(*t), kind(*t) | 0xff)),
         Protocol::Icmp(Some(t), Some(c)) => (
             map::ICMP_OF_FAMILY,
             (kind(*t) | u16::from(*c), kind(*t) | u16::from(*c)),
         ),
         // An ICMP code without a type cannot be encoded as a range. No valid policy has one, but fail closed anyway.
-        Protocol::Icmp(None, Some(_)) if action == Action::Deny => (map::ICMP_OF_FAMILY, EVERY),
-        Protocol::Icmp(None, Some(_)) => (map::ICMP_OF_FAMILY, NONE),
-        Protocol::Number(number) => ((*number).into(), EVERY),
+        Protocol::Icmp(None, Some(_)) if action == Action::Deny => (map::ICMP_OF_FAMILY, ALL_PORTS),
+        Protocol::Icmp(None, Some(_)) => (map::ICMP_OF_FAMILY, NO_PORTS),
+        Protocol::Number(number) => ((*number).into(), ALL_PORTS),
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn lowered(rules: &[Rule]) -> Vec<map::Rule> {
-        let same = Bits::same([1, 2]);
+        let same = GroupBits::identity([1, 2]);
         list(rules, Direction::Ingress, &same).expect("every group has a bit")
     }
 
@@ -259,7 +259,7 @@ mod tests {
         let rules = [of("a"), of("a"), out, of("a"), of("b"), of("a")];
         let numbers: Vec<u32> = lowered(&rules).iter().map(|rule| rule.policy).collect();
         assert_eq!(numbers, [0, 0, 0, 1, 2]);
-        let egress = list(&rules, Direction::Egress, &Bits::default()).expect("no groups");
+        let egress = list(&rules, Direction::Egress, &GroupBits::default()).expect("no groups");
         assert_eq!(egress.len(), 1);
     }
 
@@ -288,6 +288,6 @@ mod tests {
             subject: Some(7),
             ..rule("p", Protocol::Any, Action::Deny)
         };
-        assert_eq!(list(&[rule], Direction::Ingress, &Bits::default()), None);
+        assert_eq!(list(&[rule], Direction::Ingress, &GroupBits::default()), None);
     }
 }

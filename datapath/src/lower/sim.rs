@@ -13,11 +13,11 @@ use overlay::object::domain::DefaultPolicy;
 
 use super::*;
 
-pub(crate) const HERE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
-pub(crate) const THERE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 2];
+pub(crate) const LOCAL_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
+pub(crate) const REMOTE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 2];
 pub(crate) const ROUTER_MAC: [u8; 6] = [2, 0, 0, 0, 0, 0xfe];
 
-pub(crate) fn there() -> NodeId {
+pub(crate) fn remote_node() -> NodeId {
     NodeId::of_key(&[2; 32])
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
     let port = Port {
         network: label("net"),
         vni: vni(100),
-        mac: mac(HERE_MAC),
+        mac: mac(LOCAL_MAC),
         addresses: [(ip("10.0.0.1"), 24)].into(),
         gateways: BTreeSet::new(),
         binding: Binding::Namespace {
@@ -74,7 +74,11 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         sharing: None,
     };
     let web = station("web", Location::Here, [ip("10.0.0.1")].into());
-    let db = station("db", Location::Host(there()), [ip("10.0.0.2"), ip("fe80::2")].into());
+    let db = station(
+        "db",
+        Location::Host(remote_node()),
+        [ip("10.0.0.2"), ip("fe80::2")].into(),
+    );
     Forwarding {
         domain: label(domain),
         default_policy: DefaultPolicy::Allow,
@@ -83,8 +87,8 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         routers: BTreeMap::new(),
         rules: Vec::new(),
         ports: [(label("web"), port)].into(),
-        stations: [((vni(100), mac(HERE_MAC)), web), ((vni(100), mac(THERE_MAC)), db)].into(),
-        hosts: [(there(), vtep)].into(),
+        stations: [((vni(100), mac(LOCAL_MAC)), web), ((vni(100), mac(REMOTE_MAC)), db)].into(),
+        hosts: [(remote_node(), vtep)].into(),
         conditions: BTreeMap::new(),
         names: Default::default(),
         zone: Default::default(),
@@ -172,8 +176,8 @@ pub(crate) fn peer(remote: &str) -> map::Peer {
     }
 }
 
-pub(crate) fn numbers() -> DomainNumbers {
-    DomainNumbers {
+pub(crate) fn numbers() -> DomainIds {
+    DomainIds {
         domain: 11,
         endpoints: [(label("web"), 12)].into(),
     }
@@ -190,25 +194,25 @@ pub(crate) fn interfaces() -> Interfaces {
 
 pub(crate) fn tunnels() -> Tunnels {
     Tunnels {
-        hosts: [(there(), 5)].into(),
+        hosts: [(remote_node(), 5)].into(),
         peers: [(5, peer("192.0.2.2"))].into(),
     }
 }
 
 pub(crate) fn lowered(wanted: &Forwarding, interfaces: &Interfaces, tunnels: &Tunnels, installed: &Tables) -> Tables {
-    let ground = Ground {
-        numbers: &numbers(),
+    let inputs = Inputs {
+        ids: &numbers(),
         interfaces,
         tunnels,
         installed,
-        everything: installed,
-        fresh: &mut Fresh::above(installed.highest_number().max(70)),
+        all_installed: installed,
+        set_ids: &mut SetIds::above(installed.highest_set_id().max(70)),
     };
-    lower(wanted, ground)
+    lower(wanted, inputs)
 }
 
 /// Lowers `wanted` on top of the `installed` tables.
-pub(crate) fn on(installed: &Tables, wanted: &Forwarding) -> Tables {
+pub(crate) fn lower_onto(installed: &Tables, wanted: &Forwarding) -> Tables {
     lowered(wanted, &interfaces(), &tunnels(), installed)
 }
 
@@ -243,8 +247,8 @@ pub(crate) fn grouped((key, value): (map::StationKey, map::Station), groups: u64
     (key, map::Station { groups, ..value })
 }
 
-pub(crate) fn here() -> (map::StationKey, map::Station) {
-    let (key, value) = station(100, HERE_MAC, map::HERE);
+pub(crate) fn local_station() -> (map::StationKey, map::Station) {
+    let (key, value) = station(100, LOCAL_MAC, map::HERE);
     let value = map::Station {
         ifindex: 33,
         endpoint: 12,

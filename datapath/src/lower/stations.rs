@@ -5,22 +5,22 @@ use datapath_common as map;
 use ipnet::IpNet;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Sharing, host_bits};
 
-use super::groups::Bits;
-use super::{Ground, NOWHERE, flag, port_flags};
+use super::groups::GroupBits;
+use super::{Inputs, NO_TUNNEL, flag, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
 /// Adds all FDB entries and their addresses. A local endpoint without an interface gets addresses but no FDB entry.
-pub(super) fn lower(wanted: &Forwarding, ground: &Ground<'_>, bits: &Bits, tables: &mut Tables) {
+pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, bits: &GroupBits, tables: &mut Tables) {
     for ((vni, mac), station) in &wanted.stations {
         let server = flag(wanted.may_serve_dhcp(*vni, station), map::STATION_SERVER);
         let (vni, mac) = (vni.get(), mac.octets());
-        if let Some(mut value) = place(station, map::slot::station(vni, mac), ground) {
+        if let Some(mut value) = fdb_entry(station, map::slot::station(vni, mac), inputs) {
             if let Some(sharing) = &station.sharing {
                 value.flags |= map::STATION_SHARES | server | flag(sharing.secondary, map::STATION_SECONDARY);
                 shared_sources(sharing, (vni, mac), value.peer, tables);
             }
-            let groups = bits.all(&station.groups);
+            let groups = bits.bitmap(&station.groups);
             tables
                 .stations
                 .insert(station_key(vni, mac), map::Station { groups, ..value });
@@ -114,24 +114,19 @@ fn routers(wanted: &Forwarding, tables: &mut Tables) {
 }
 
 /// Builds an FDB entry with an empty group bitmap. Returns `None` for a local endpoint without an interface.
-fn place(station: &FdbEntry, slot: u32, ground: &Ground<'_>) -> Option<map::Station> {
+fn fdb_entry(station: &FdbEntry, slot: u32, inputs: &Inputs<'_>) -> Option<map::Station> {
     match station.place {
-        Location::Here => ground.interfaces.get(&station.endpoint).map(|interface| map::Station {
+        Location::Here => inputs.interfaces.get(&station.endpoint).map(|interface| map::Station {
             peer: map::HERE,
             ifindex: interface.ifindex,
-            endpoint: ground
-                .numbers
-                .endpoints
-                .get(&station.endpoint)
-                .copied()
-                .unwrap_or_default(),
+            endpoint: inputs.ids.endpoints.get(&station.endpoint).copied().unwrap_or_default(),
             flags: port_flags(*interface),
             slot,
             zero: 0,
             groups: [0; 4],
         }),
         Location::Host(host) => Some(map::Station {
-            peer: ground.tunnels.hosts.get(&host).copied().unwrap_or(NOWHERE),
+            peer: inputs.tunnels.hosts.get(&host).copied().unwrap_or(NO_TUNNEL),
             ifindex: 0,
             endpoint: 0,
             flags: 0,

@@ -9,8 +9,8 @@ use overlay::object::domain::DefaultPolicy;
 
 use super::*;
 use crate::lower::sim::{
-    HERE_MAC, ROUTER_MAC, SEGMENT, THERE_MAC, flooding, forwarding, grouped, here, interfaces, ip, lowered, mac,
-    neighbour, on, peer, routed, rule, station, station_key, to_port, tunnels, vni,
+    LOCAL_MAC, REMOTE_MAC, ROUTER_MAC, SEGMENT, flooding, forwarding, grouped, interfaces, ip, local_station,
+    lower_onto, lowered, mac, neighbour, peer, routed, rule, station, station_key, to_port, tunnels, vni,
 };
 use crate::table::registry::Prefix;
 use crate::table::tables::{family, trie_length};
@@ -22,8 +22,8 @@ fn simple_domain_lowers_to_expected_tables() {
         endpoint: 12,
         vni: 100,
         flags: map::PORT_NAMESPACE,
-        slot: map::slot::station(100, HERE_MAC),
-        mac: HERE_MAC,
+        slot: map::slot::station(100, LOCAL_MAC),
+        mac: LOCAL_MAC,
         host_mac: [6; 6],
     };
     let domain = map::Domain {
@@ -38,11 +38,11 @@ fn simple_domain_lowers_to_expected_tables() {
     };
     let expected = Tables {
         ports: [(33, port)].into(),
-        stations: [here(), station(100, THERE_MAC, 5)].into(),
+        stations: [local_station(), station(100, REMOTE_MAC, 5)].into(),
         neighbours: [
-            neighbour(100, "10.0.0.1", HERE_MAC, 0),
-            neighbour(100, "10.0.0.2", THERE_MAC, 0),
-            neighbour(100, "fe80::2", THERE_MAC, 0),
+            neighbour(100, "10.0.0.1", LOCAL_MAC, 0),
+            neighbour(100, "10.0.0.2", REMOTE_MAC, 0),
+            neighbour(100, "fe80::2", REMOTE_MAC, 0),
         ]
         .into(),
         segments: [(100, flooding(71, 1))].into(),
@@ -52,18 +52,18 @@ fn simple_domain_lowers_to_expected_tables() {
         vteps: [(address(ip("192.0.2.2")), 5)].into(),
         ..Tables::default()
     };
-    assert_eq!(on(&Tables::default(), &forwarding("red")), expected);
+    assert_eq!(lower_onto(&Tables::default(), &forwarding("red")), expected);
 }
 
 #[test]
 fn router_has_an_fdb_entry_in_each_segment() {
-    let tables = on(&Tables::default(), &routed("red"));
+    let tables = lower_onto(&Tables::default(), &routed("red"));
     let router = map::NEIGHBOUR_ROUTER;
     assert_eq!(
         tables.stations,
         [
-            grouped(here(), 1 << 1),
-            grouped(station(100, THERE_MAC, 5), 1 << 3),
+            grouped(local_station(), 1 << 1),
+            grouped(station(100, REMOTE_MAC, 5), 1 << 3),
             station(100, ROUTER_MAC, map::ROUTER),
             station(200, ROUTER_MAC, map::ROUTER),
         ]
@@ -72,9 +72,9 @@ fn router_has_an_fdb_entry_in_each_segment() {
     assert_eq!(
         tables.neighbours,
         [
-            neighbour(100, "10.0.0.1", HERE_MAC, 0),
-            neighbour(100, "10.0.0.2", THERE_MAC, 0),
-            neighbour(100, "fe80::2", THERE_MAC, 0),
+            neighbour(100, "10.0.0.1", LOCAL_MAC, 0),
+            neighbour(100, "10.0.0.2", REMOTE_MAC, 0),
+            neighbour(100, "fe80::2", REMOTE_MAC, 0),
             neighbour(100, "10.0.0.254", ROUTER_MAC, router),
             neighbour(100, "fe80::fe", ROUTER_MAC, router),
             neighbour(100, "fd00::1", ROUTER_MAC, router),
@@ -108,7 +108,7 @@ fn router_has_an_fdb_entry_in_each_segment() {
 
 #[test]
 fn routes_become_a_trie_and_sets_of_hops() {
-    let tables = on(&Tables::default(), &routed("red"));
+    let tables = lower_onto(&Tables::default(), &routed("red"));
     let router = tables.segments[&100].router;
     let key = |text: &str, length| Prefix {
         data: map::RouteKey {
@@ -145,7 +145,7 @@ fn routes_become_a_trie_and_sets_of_hops() {
 
 #[test]
 fn each_direction_has_a_set_of_rules() {
-    let tables = on(&Tables::default(), &routed("red"));
+    let tables = lower_onto(&Tables::default(), &routed("red"));
     let domain = tables.domains[&11];
     assert_eq!((domain.egress_rules, domain.ingress_rules), (1, 1));
     let rules = |set| {
@@ -171,13 +171,13 @@ fn extra_prefixes_become_allowed_sources() {
     let mut wanted = routed("red");
     let web = wanted
         .stations
-        .get_mut(&(vni(100), mac(HERE_MAC)))
+        .get_mut(&(vni(100), mac(LOCAL_MAC)))
         .expect("endpoint exists");
     web.prefixes = ["10.5.0.0/16", "fd05::/16"]
         .map(|text| text.parse().expect("a prefix"))
         .into();
-    let tables = on(&Tables::default(), &wanted);
-    let owner = neighbour(100, "10.0.0.1", HERE_MAC, 0).1;
+    let tables = lower_onto(&Tables::default(), &wanted);
+    let owner = neighbour(100, "10.0.0.1", LOCAL_MAC, 0).1;
     let key = |text: &str, length| Prefix {
         data: map::PrefixKey {
             vni: 100_u32.to_be_bytes(),
@@ -198,7 +198,7 @@ fn port_without_interface_is_omitted() {
     assert!(tables.ports.is_empty());
     assert_eq!(
         tables.stations.keys().copied().collect::<Vec<_>>(),
-        [station_key(100, THERE_MAC)]
+        [station_key(100, REMOTE_MAC)]
     );
     assert_eq!(tables.neighbours.len(), 3);
 }
@@ -211,7 +211,7 @@ fn fdb_entry_without_tunnel_is_unreachable() {
         &Tunnels::default(),
         &Tables::default(),
     );
-    assert_eq!(tables.stations[&station_key(100, THERE_MAC)].peer, NOWHERE);
+    assert_eq!(tables.stations[&station_key(100, REMOTE_MAC)].peer, NO_TUNNEL);
     assert!(tables.vteps.is_empty());
 }
 
@@ -221,7 +221,7 @@ fn default_deny_clears_the_allow_flag() {
         default_policy: DefaultPolicy::Deny,
         ..forwarding("red")
     };
-    assert_eq!(on(&Tables::default(), &wanted).domains[&11].flags, 0);
+    assert_eq!(lower_onto(&Tables::default(), &wanted).domains[&11].flags, 0);
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn domain_with_too_many_policy_groups_denies_all_traffic() {
     wanted.rules = (0..300)
         .map(|group| rule(Direction::Ingress, Some(group), Peer::Any, 1))
         .collect();
-    let tables = on(&Tables::default(), &wanted);
+    let tables = lower_onto(&Tables::default(), &wanted);
     let domain = tables.domains[&11];
     assert_eq!((domain.flags, domain.ingress_rules, tables.rules.len()), (0, 0, 0));
 }

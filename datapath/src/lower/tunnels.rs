@@ -21,7 +21,7 @@ pub(crate) struct Tunnels {
 
 /// This host's tunnel addresses and UDP ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Local {
+pub(crate) struct LocalVtep {
     pub(crate) ipv4: Option<Ipv4Addr>,
     pub(crate) ipv6: Option<Ipv6Addr>,
     pub(crate) port: u16,
@@ -30,7 +30,7 @@ pub(crate) struct Local {
     pub(crate) strict_vxlan: bool,
 }
 
-impl Local {
+impl LocalVtep {
     /// The local and remote address of the tunnel to a host: IPv4 if both have it, else IPv6. Returns `None` if the
     /// host has no address family in common with us, claims our own address, or uses another UDP port.
     pub(crate) fn tunnel(&self, theirs: &Vtep) -> Option<(IpAddr, IpAddr)> {
@@ -46,7 +46,7 @@ impl Local {
 }
 
 /// Assigns a tunnel ID to each remote address. Installed tunnels keep their IDs, and new ones get the lowest free ones.
-pub(crate) fn number_tunnels(
+pub(crate) fn assign_tunnel_ids(
     installed: &BTreeMap<u32, map::Peer>,
     remotes: impl IntoIterator<Item = IpAddr>,
 ) -> BTreeMap<IpAddr, u32> {
@@ -93,7 +93,7 @@ mod tests {
             port,
             underlay_mtu: 1500,
         };
-        let both = Local {
+        let both = LocalVtep {
             ipv4: v4(1),
             ipv6: v6(1),
             port: 4789,
@@ -107,7 +107,7 @@ mod tests {
                 vtep(None, v6(2), 4789),
                 Some((ip("2001:db8::1"), ip("2001:db8::2"))),
             ),
-            (Local { ipv6: None, ..both }, vtep(None, v6(2), 4789), None),
+            (LocalVtep { ipv6: None, ..both }, vtep(None, v6(2), 4789), None),
             (both, vtep(v4(2), None, 8472), None),
             (both, vtep(v4(1), None, 4789), None),
         ];
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn tunnels_keep_their_ids() {
         let installed = [(2, peer("192.0.2.2"))].into();
-        let numbers = number_tunnels(
+        let numbers = assign_tunnel_ids(
             &installed,
             [ip("192.0.2.3"), ip("192.0.2.2"), ip("192.0.2.4"), ip("192.0.2.3")],
         );

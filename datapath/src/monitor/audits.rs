@@ -6,7 +6,7 @@ use datapath_common::{Count, MemberKey};
 use overlay::forwarding::{Action, Direction, Forwarding};
 use overlay::name::{DomainName, PolicyName};
 
-use crate::table::ids::{Name, Numbers};
+use crate::table::ids::{LocalIds, Name};
 use crate::table::registry::Tables;
 
 /// The counters of one audit rule.
@@ -29,9 +29,9 @@ pub struct AuditCount {
 
 /// The installed audit rules of each domain: direction, index in the rule set, policy name and index in the policy.
 #[derive(Debug, Default)]
-pub(crate) struct Audited(BTreeMap<DomainName, Vec<(Direction, u32, PolicyName, u16)>>);
+pub(crate) struct AuditRules(BTreeMap<DomainName, Vec<(Direction, u32, PolicyName, u16)>>);
 
-impl Audited {
+impl AuditRules {
     /// Records a domain's audit rules after they have been applied.
     pub(crate) fn set(&mut self, wanted: &Forwarding) {
         self.0.remove(&wanted.domain);
@@ -50,7 +50,7 @@ impl Audited {
     pub(crate) fn named(
         &self,
         counts: &BTreeMap<MemberKey, Count>,
-        numbers: &Numbers,
+        numbers: &LocalIds,
         installed: &Tables,
     ) -> Vec<AuditCount> {
         let mut lines: BTreeMap<_, Count> = BTreeMap::new();
@@ -59,7 +59,7 @@ impl Audited {
                 domain: domain.clone(),
                 endpoint: None,
             };
-            let Some(sets) = numbers.number(&name).and_then(|number| installed.domains.get(&number)) else {
+            let Some(sets) = numbers.id(&name).and_then(|number| installed.domains.get(&number)) else {
                 continue;
             };
             for (direction, index, policy, number) in rules {
@@ -118,13 +118,13 @@ mod tests {
             rule("web", 1, 0, Direction::Ingress, Action::Audit),
             rule("web", 1, 1, Direction::Ingress, Action::Audit),
         ];
-        let mut audited = Audited::default();
+        let mut audited = AuditRules::default();
         audited.set(&wanted);
         let name = |domain: &str| Name {
             domain: domain.parse().expect("a label"),
             endpoint: None,
         };
-        let numbers = Numbers::from_iter([(7, name("red")), (8, name("blue"))]);
+        let numbers = LocalIds::from_iter([(7, name("red")), (8, name("blue"))]);
         let domain = Domain {
             flags: 0,
             slot: 0,

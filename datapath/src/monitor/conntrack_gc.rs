@@ -15,20 +15,20 @@ use crate::error::Error;
 use crate::sys::bpf_syscall::Cursor;
 
 /// Number of steps to skip between two scans.
-const REST: u32 = 30;
+const PAUSE_STEPS: u32 = 30;
 /// Approximate number of connections examined per step.
-const STEP: usize = 16_384;
+const BATCH: usize = 16_384;
 
 /// The progress of an incremental scan of the conntrack table.
 #[derive(Debug, Default)]
-pub(crate) struct Sweep {
+pub(crate) struct ConntrackGc {
     cursor: Cursor,
     /// Steps until the next scan begins.
-    rest: u32,
+    pause: u32,
     /// Observations of each `ESTABLISHED` counter during this scan.
     tallies: BTreeMap<u32, Tally>,
     /// Whether the counters have been sampled in this scan.
-    begun: bool,
+    sampled: bool,
 }
 
 /// Observations of one connection counter during a scan.
@@ -37,46 +37,46 @@ struct Tally {
     /// The live connections that the scan found for this counter.
     seen: u64,
     /// The counter's lowest sampled value.
-    least: u64,
+    min: u64,
     /// The counter's highest sampled value.
-    most: u64,
+    max: u64,
 }
 
 impl Tally {
     /// Corrects the counter's current value `count`. If the counter is accurate, `seen` lies between `least` and
-    /// `most`, so any distance from that range is its error.
-    fn right(&self, count: u64) -> u64 {
+    /// `max`, so any distance from that range is its error.
+    fn corrected(&self, count: u64) -> u64 {
         count
-            .saturating_sub(self.least.saturating_sub(self.seen))
-            .saturating_add(self.seen.saturating_sub(self.most))
+            .saturating_sub(self.min.saturating_sub(self.seen))
+            .saturating_add(self.seen.saturating_sub(self.max))
     }
 }
 
-impl Sweep {
+impl ConntrackGc {
     /// Scans the next slice of the table, and returns the number of expired connections that it removed.
     pub(crate) fn step(&mut self, maps: &Maps) -> Result<usize, Error> {
-        if self.rest > 0 {
-            self.rest -= 1;
+        if self.pause > 0 {
+            self.pause -= 1;
             return Ok(0);
         }
-        let mut looked_at = 0;
+        let mut scanned = 0;
         let mut removed = 0;
-        self.note(&maps.established.read()?);
-        while looked_at < STEP && !self.cursor.is_over() {
+        self.sample(&maps.established.read()?);
+        while scanned < BATCH && !self.cursor.is_done() {
             let now = seconds();
-            let found = maps.connections.walk(&mut self.cursor, STEP - looked_at)?;
-            looked_at += found.len().max(1);
-            for (key, connection) in found.iter().filter(|(_, connection)| !is_over(*connection, now)) {
+            let found = maps.connections.read_next(&mut self.cursor, BATCH - scanned)?;
+            scanned += found.len().max(1);
+            for (key, connection) in found.iter().filter(|(_, connection)| !is_expired(*connection, now)) {
                 for counts_for in [connection.endpoint, ESTABLISHED_DOMAIN | key.domain, ESTABLISHED_DOMAIN] {
                     self.tallies.entry(counts_for).or_default().seen += 1;
                 }
             }
-            for (key, _) in found.iter().filter(|(_, connection)| is_over(*connection, now)) {
+            for (key, _) in found.iter().filter(|(_, connection)| is_expired(*connection, now)) {
                 // Check again, because the connection may have been reopened since the batch was read.
                 if maps
                     .connections
                     .get(key)?
-                    .is_some_and(|connection| is_over(connection, now))
+                    .is_some_and(|connection| is_expired(connection, now))
                 {
                     maps.connections.remove(&[*key]).map_err(|stopped| stopped.error)?;
                     removed += 1;
@@ -84,13 +84,13 @@ impl Sweep {
             }
         }
         let counted = maps.established.read()?;
-        self.note(&counted);
-        if self.cursor.is_over() {
+        self.sample(&counted);
+        if self.cursor.is_done() {
             let (right, gone) = corrections(&self.tallies, &counted);
             maps.established.put(&right).map_err(|stopped| stopped.error)?;
             maps.established.remove(&gone).map_err(|stopped| stopped.error)?;
             *self = Self {
-                rest: REST,
+                pause: PAUSE_STEPS,
                 ..Self::default()
             };
         }
@@ -98,26 +98,26 @@ impl Sweep {
     }
 
     /// Samples the counters. A missing counter counts as 0.
-    fn note(&mut self, counted: &BTreeMap<u32, u64>) {
+    fn sample(&mut self, counted: &BTreeMap<u32, u64>) {
         for (key, tally) in &mut self.tallies {
-            let count = counted.get(key).map_or(0, |count| said(*count));
-            tally.least = tally.least.min(count);
-            tally.most = tally.most.max(count);
+            let count = counted.get(key).map_or(0, |count| counter_value(*count));
+            tally.min = tally.min.min(count);
+            tally.max = tally.max.max(count);
         }
-        let least = |count| if self.begun { 0 } else { count };
+        let least = |count| if self.sampled { 0 } else { count };
         for (key, count) in counted {
             self.tallies.entry(*key).or_insert(Tally {
                 seen: 0,
-                least: least(said(*count)),
-                most: said(*count),
+                min: least(counter_value(*count)),
+                max: counter_value(*count),
             });
         }
-        self.begun = true;
+        self.sampled = true;
     }
 }
 
 /// A counter's value, or 0 if the programs decremented it below zero.
-pub(crate) fn said(count: u64) -> u64 {
+pub(crate) fn counter_value(count: u64) -> u64 {
     if count > i64::MAX.unsigned_abs() { 0 } else { count }
 }
 
@@ -126,7 +126,7 @@ fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> 
     let (mut right, mut gone) = (Vec::new(), Vec::new());
     for (key, tally) in tallies.iter().filter(|(key, _)| **key != 0) {
         let count = counted.get(key).copied();
-        match (tally.right(count.map_or(0, said)), count) {
+        match (tally.corrected(count.map_or(0, counter_value)), count) {
             (0, Some(_)) => gone.push(*key),
             (0, None) => {}
             (wanted, count) if count == Some(wanted) => {}
@@ -137,7 +137,7 @@ fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> 
 }
 
 /// Whether a connection has expired or has an unknown state.
-pub(crate) fn is_over(connection: Connection, now: u32) -> bool {
+pub(crate) fn is_expired(connection: Connection, now: u32) -> bool {
     State::from_number(connection.state).is_none_or(|state| !state.live(connection.seen, now))
 }
 
@@ -159,10 +159,11 @@ mod tests {
 
     /// Simulates a scan with successive samples of `counters`, which finds `seen` connections per key.
     fn round(counters: &[&[(u32, u64)]], seen: &[(u32, u64)]) -> (Vec<(u32, u64)>, Vec<u32>) {
-        let mut sweep = Sweep::default();
-        let counters: Vec<BTreeMap<u32, u64>> = counters.iter().map(|said| said.iter().copied().collect()).collect();
+        let mut sweep = ConntrackGc::default();
+        let counters: Vec<BTreeMap<u32, u64>> =
+            counters.iter().map(|counts| counts.iter().copied().collect()).collect();
         for counted in &counters {
-            sweep.note(counted);
+            sweep.sample(counted);
         }
         for (key, count) in seen {
             sweep.tallies.entry(*key).or_default().seen += count;
@@ -232,7 +233,7 @@ mod tests {
             ),
         ];
         for (connection, expected) in table {
-            assert_eq!(is_over(connection, now), expected, "{connection:?}");
+            assert_eq!(is_expired(connection, now), expected, "{connection:?}");
         }
     }
 }

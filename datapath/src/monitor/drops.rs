@@ -3,7 +3,7 @@
 use datapath_common::{Count, DropKey, Reason};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::table::ids::Numbers;
+use crate::table::ids::LocalIds;
 
 /// The drop counters of one reason and endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub fn reasons() -> impl Iterator<Item = &'static str> {
 /// The name for a drop reason that a newer build counted and this one does not know.
 const UNKNOWN: &str = "unknown";
 
-pub(crate) fn named(key: DropKey, count: Count, numbers: &Numbers) -> DropCount {
+pub(crate) fn named(key: DropKey, count: Count, numbers: &LocalIds) -> DropCount {
     let endpoint = numbers.name(key.endpoint);
     let domain = numbers.name(key.domain).or(endpoint);
     DropCount {
@@ -52,7 +52,7 @@ mod tests {
             domain: DomainName::clone(&red),
             endpoint,
         };
-        let numbers = Numbers::from_iter([(1, name(None)), (2, name(Some(EndpointName::clone(&web))))]);
+        let numbers = LocalIds::from_iter([(1, name(None)), (2, name(Some(EndpointName::clone(&web))))]);
         let count = Count { packets: 3, bytes: 180 };
         let table = [
             (

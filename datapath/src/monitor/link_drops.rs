@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use datapath_common::{Count, DropKey, Reason};
 use tracing::warn;
 
-use super::poll::Observed;
+use super::poll::HostState;
 use crate::sys::netlink::Statistics;
 
 /// The time between two readings grows by one tick for every this many interfaces.
-const PER_LOOK: usize = 1000;
+const LINKS_PER_TICK: usize = 1000;
 
 /// The kernel's drops since the process started, including those that an interface had already counted by then.
 #[derive(Debug, Default)]
-pub(crate) struct Lost {
+pub(crate) struct LinkDrops {
     seen: BTreeMap<u32, Statistics>,
     counts: BTreeMap<DropKey, Count>,
     /// Ticks until the next reading.
-    rest: usize,
+    ticks_left: usize,
 }
 
 /// The local IDs of the domain and the endpoint that own an interface.
-pub(crate) type Whose = (u32, u32);
+pub(crate) type OwnerIds = (u32, u32);
 
-impl Lost {
+impl LinkDrops {
     /// Adds the increase since the last reading. A counter that decreased means that the interface was replaced.
-    fn note(&mut self, owners: &BTreeMap<u32, Whose>, statistics: &BTreeMap<u32, Statistics>) {
+    fn record(&mut self, owners: &BTreeMap<u32, OwnerIds>, statistics: &BTreeMap<u32, Statistics>) {
         self.seen.retain(|ifindex, _| owners.contains_key(ifindex));
         for (ifindex, (domain, endpoint)) in owners {
             let Some(now) = statistics.get(ifindex).copied() else {
@@ -34,8 +34,8 @@ impl Lost {
             let before = self.seen.insert(*ifindex, now).unwrap_or_default();
             let more = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
             for (reason, packets) in [
-                (Reason::DeviceReceive, more(now.received, before.received)),
-                (Reason::DeviceTransmit, more(now.sent, before.sent)),
+                (Reason::DeviceReceive, more(now.rx_dropped, before.rx_dropped)),
+                (Reason::DeviceTransmit, more(now.tx_dropped, before.tx_dropped)),
             ] {
                 if packets > 0 {
                     let key = DropKey {
@@ -61,16 +61,16 @@ impl Lost {
     }
 }
 
-impl Lost {
+impl LinkDrops {
     /// Call it on every tick. It reads all interfaces at once, and less often if there are many.
-    pub(crate) async fn poll(&mut self, host: &Observed<'_>) {
-        self.rest = self.rest.saturating_sub(1);
-        if self.rest > 0 {
+    pub(crate) async fn poll(&mut self, host: &HostState<'_>) {
+        self.ticks_left = self.ticks_left.saturating_sub(1);
+        if self.ticks_left > 0 {
             return;
         }
-        self.rest = 1 + host.links.len() / PER_LOOK;
+        self.ticks_left = 1 + host.links.len() / LINKS_PER_TICK;
         let ports = host.state.installed.tables().ports.iter();
-        let mut owners: BTreeMap<u32, Whose> = ports
+        let mut owners: BTreeMap<u32, OwnerIds> = ports
             .map(|(ifindex, port)| (*ifindex, (port.domain, port.endpoint)))
             .collect();
         owners.extend(host.devices.indices().map(|ifindex| (ifindex, (0, 0))));
@@ -78,8 +78,8 @@ impl Lost {
             return;
         }
         match host.netlink.statistics().await {
-            Ok(statistics) => self.note(&owners, &statistics),
-            Err(error) => warn!(error = error.words(), "cannot read the interfaces' counters"),
+            Ok(statistics) => self.record(&owners, &statistics),
+            Err(error) => warn!(error = error.with_causes(), "cannot read the interfaces' counters"),
         }
     }
 }
@@ -90,23 +90,34 @@ mod tests {
 
     #[test]
     fn drops_accumulate_across_replaced_interfaces() {
-        let mut lost = Lost::default();
+        let mut lost = LinkDrops::default();
         let owners = BTreeMap::from([(5, (1, 2)), (6, (0, 0))]);
-        let said = |received, sent| BTreeMap::from([(5, Statistics { received, sent }), (7, Statistics::default())]);
-        let counted = |lost: &Lost| -> Vec<_> {
+        let statistics = |received, sent| {
+            BTreeMap::from([
+                (
+                    5,
+                    Statistics {
+                        rx_dropped: received,
+                        tx_dropped: sent,
+                    },
+                ),
+                (7, Statistics::default()),
+            ])
+        };
+        let counted = |lost: &LinkDrops| -> Vec<_> {
             lost.counts()
                 .map(|(key, count)| (key.endpoint, key.reason, count.packets))
                 .collect()
         };
-        lost.note(&owners, &said(0, 3));
+        lost.record(&owners, &statistics(0, 3));
         assert_eq!(counted(&lost), [(2, 45, 3)]);
-        lost.note(&owners, &said(1, 3));
+        lost.record(&owners, &statistics(1, 3));
         assert_eq!(counted(&lost), [(2, 44, 1), (2, 45, 3)]);
         // A new interface reuses the index of a deleted one.
-        lost.note(&owners, &said(0, 2));
+        lost.record(&owners, &statistics(0, 2));
         assert_eq!(counted(&lost), [(2, 44, 1), (2, 45, 5)]);
-        lost.note(&BTreeMap::new(), &said(9, 9));
-        lost.note(&owners, &said(1, 0));
+        lost.record(&BTreeMap::new(), &statistics(9, 9));
+        lost.record(&owners, &statistics(1, 0));
         assert_eq!(counted(&lost), [(2, 44, 2), (2, 45, 5)]);
         lost.forget(|number| number == 2);
         assert_eq!(counted(&lost), []);

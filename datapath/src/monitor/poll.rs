@@ -4,31 +4,31 @@ use std::collections::BTreeMap;
 
 use tracing::{debug, warn};
 
-use super::audits::Audited;
-use super::conntrack_gc::Sweep;
-use super::link_drops::Lost;
-use super::offload_test::Streams;
-use super::selftest::Tests;
+use super::audits::AuditRules;
+use super::conntrack_gc::ConntrackGc;
+use super::link_drops::LinkDrops;
+use super::offload_test::OffloadTest;
+use super::selftest::SelfTests;
 use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::state::MapState;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::sys::netlink::{Link, Netlink};
 use crate::underlay::device::Devices;
 
 /// The state of each monitor.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
-    pub(crate) audited: Audited,
-    pub(crate) lost: Lost,
-    pub(crate) tests: Tests,
-    pub(crate) streams: Streams,
-    sweep: Sweep,
+    pub(crate) audit_rules: AuditRules,
+    pub(crate) link_drops: LinkDrops,
+    pub(crate) self_tests: SelfTests,
+    pub(crate) offload_test: OffloadTest,
+    conntrack_gc: ConntrackGc,
 }
 
 /// The host state that the monitors read.
 #[derive(Debug)]
-pub(crate) struct Observed<'a> {
-    pub(crate) local: Local,
+pub(crate) struct HostState<'a> {
+    pub(crate) local: LocalVtep,
     pub(crate) pins: &'a Pins,
     pub(crate) state: &'a MapState,
     pub(crate) netlink: &'a Netlink,
@@ -38,16 +38,16 @@ pub(crate) struct Observed<'a> {
 
 impl Monitors {
     /// Advances every monitor by one tick. It is called once per second.
-    pub(crate) async fn poll(&mut self, host: &Observed<'_>) {
-        self.lost.poll(host).await;
-        if let Err(error) = self.tests.poll(host) {
-            warn!(error = error.words(), "cannot test the tunnel devices");
+    pub(crate) async fn poll(&mut self, host: &HostState<'_>) {
+        self.link_drops.poll(host).await;
+        if let Err(error) = self.self_tests.poll(host) {
+            warn!(error = error.with_causes(), "cannot test the tunnel devices");
         }
-        self.streams.poll(host);
-        match self.sweep.step(&host.state.maps) {
+        self.offload_test.poll(host);
+        match self.conntrack_gc.step(&host.state.maps) {
             Ok(0) => {}
             Ok(removed) => debug!(removed, "removed expired connections"),
-            Err(error) => warn!(error = error.words(), "cannot remove expired connections"),
+            Err(error) => warn!(error = error.with_causes(), "cannot remove expired connections"),
         }
     }
 }

@@ -3,7 +3,7 @@
 use datapath_common::{Capacity, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use overlay::name::{DomainName, EndpointName};
 
-use super::conntrack_gc::said;
+use super::conntrack_gc::counter_value;
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
 
@@ -32,11 +32,11 @@ impl QuotaUse {
 
 pub(crate) fn fullest(state: &MapState, capacity: Capacity) -> Result<Option<QuotaUse>, Error> {
     let counters = state.maps.established.read()?;
-    let total = counters.get(&ESTABLISHED_DOMAIN).copied().map_or(0, said);
+    let total = counters.get(&ESTABLISHED_DOMAIN).copied().map_or(0, counter_value);
     let uses = counters.into_iter().filter_map(|(key, count)| {
         let (name, used) = (
-            state.numbers.name(key & !(ESTABLISHED_DOMAIN | LIMIT_REMOTE))?,
-            said(count),
+            state.ids.name(key & !(ESTABLISHED_DOMAIN | LIMIT_REMOTE))?,
+            counter_value(count),
         );
         (used > 0).then(|| QuotaUse {
             domain: name.domain.clone(),

@@ -17,7 +17,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use overlay::object::domain::Encapsulation;
 use tracing::{info, warn};
 
-use super::poll::Observed;
+use super::poll::HostState;
 use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::PROBES;
 use crate::error::Error;
@@ -31,10 +31,10 @@ const SEGMENT: usize = 1000;
 /// The sequence number of the single packet. The GSO packet's datagrams use the following ones.
 const SINGLE: u32 = 1;
 /// Ticks to wait for the packets to arrive.
-const PATIENCE: u32 = 3;
-/// Ticks until the next test: `AGAIN` after a pass, `SOON` after a failure.
-const AGAIN: u32 = 60;
-const SOON: u32 = 5;
+const TIMEOUT: u32 = 3;
+/// Ticks until the next test: `INTERVAL` after a pass, `RETRY_INTERVAL` after a failure.
+const INTERVAL: u32 = 60;
+const RETRY_INTERVAL: u32 = 5;
 
 /// The latest self-test results, for operators.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ type End = (IpAddr, u16);
 
 /// The tests, one for each tunnel address and device.
 #[derive(Debug, Default)]
-pub(crate) struct Tests {
+pub(crate) struct SelfTests {
     states: BTreeMap<End, State>,
 }
 
@@ -61,14 +61,14 @@ struct State {
     /// The device's index.
     device: u32,
     /// The nonce of the test in progress.
-    asked: Option<u64>,
+    nonce: Option<u64>,
     /// Ticks until the running test times out, or else until the next test.
-    rest: u32,
+    ticks_left: u32,
     /// `None` before the first result, `Some(None)` after a pass, and otherwise the problem.
     verdict: Option<Option<String>>,
 }
 
-impl Tests {
+impl SelfTests {
     pub(crate) fn status(&self) -> SelfTest {
         let verdicts = self.states.values().filter_map(|state| state.verdict.as_ref());
         SelfTest {
@@ -79,7 +79,7 @@ impl Tests {
     }
 
     /// Adds state for new or replaced devices, and drops that of removed ones.
-    fn follow(&mut self, devices: &BTreeMap<End, u32>) {
+    fn sync_devices(&mut self, devices: &BTreeMap<End, u32>) {
         self.states.retain(|end, state| devices.get(end) == Some(&state.device));
         for (end, device) in devices {
             let begun = State {
@@ -93,13 +93,13 @@ impl Tests {
     /// Whether another device is being tested with this address. Both tests would use the same `PROBES` entry.
     fn is_taken(&self, (ip, port): End) -> bool {
         let mut others = self.states.iter().filter(|(end, _)| end.0 == ip && end.1 != port);
-        others.any(|(_, state)| state.asked.is_some())
+        others.any(|(_, state)| state.nonce.is_some())
     }
 }
 
-impl Tests {
+impl SelfTests {
     /// Call it on every tick.
-    pub(crate) fn poll(&mut self, host: &Observed<'_>) -> Result<(), Error> {
+    pub(crate) fn poll(&mut self, host: &HostState<'_>) -> Result<(), Error> {
         let ports = [
             (Encapsulation::Vxlan, host.local.port),
             (Encapsulation::Geneve, host.local.geneve_port),
@@ -107,7 +107,7 @@ impl Tests {
         let devices = ports.map(|(encapsulation, port)| (host.devices.index(encapsulation), port));
         let in_use = devices.into_iter().filter(|(device, _)| *device != 0);
         let ends = in_use.flat_map(|(device, port)| host.local.addresses().map(move |ip| ((ip, port), device)));
-        self.follow(&ends.collect());
+        self.sync_devices(&ends.collect());
         for (end, mut state) in self.states.clone() {
             self.step(host, end, &mut state)?;
             self.states.insert(end, state);
@@ -115,16 +115,16 @@ impl Tests {
         Ok(())
     }
 
-    fn step(&self, host: &Observed<'_>, end: End, state: &mut State) -> Result<(), Error> {
+    fn step(&self, host: &HostState<'_>, end: End, state: &mut State) -> Result<(), Error> {
         let ip = end.0;
-        state.rest = state.rest.saturating_sub(1);
-        let Some(nonce) = state.asked else {
-            if state.rest == 0 && !self.is_taken(end) {
+        state.ticks_left = state.ticks_left.saturating_sub(1);
+        let Some(nonce) = state.nonce else {
+            if state.ticks_left == 0 && !self.is_taken(end) {
                 let nonce = rand::random();
                 expect(&mut Self::probes(host.pins)?, ip, nonce)?;
-                match ask(end, end.1 == host.local.geneve_port, nonce) {
-                    Ok(()) => (state.asked, state.rest) = (Some(nonce), PATIENCE),
-                    Err(error) => judge(
+                match send(end, end.1 == host.local.geneve_port, nonce) {
+                    Ok(()) => (state.nonce, state.ticks_left) = (Some(nonce), TIMEOUT),
+                    Err(error) => record_result(
                         end,
                         state,
                         Some(format!("{ip} cannot send to itself, UDP port {}: {error}", end.1)),
@@ -133,13 +133,13 @@ impl Tests {
             }
             return Ok(());
         };
-        let answers = heard(&Self::probes(host.pins)?, ip, nonce)?;
-        if answers.len() as u32 <= SEGMENTS && state.rest > 0 {
+        let answers = received(&Self::probes(host.pins)?, ip, nonce)?;
+        if answers.len() as u32 <= SEGMENTS && state.ticks_left > 0 {
             return Ok(());
         }
-        state.asked = None;
+        state.nonce = None;
         forget(&mut Self::probes(host.pins)?, ip)?;
-        judge(end, state, problem(end, &answers));
+        record_result(end, state, problem(end, &answers));
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl Tests {
 }
 
 /// Sends a single packet and a UDP GSO packet to this host's own tunnel port.
-fn ask((ip, port): End, geneve: bool, nonce: u64) -> io::Result<()> {
+fn send((ip, port): End, geneve: bool, nonce: u64) -> io::Result<()> {
     let socket = UdpSocket::bind((ip, 0))?;
     socket.set_nonblocking(true)?;
     let segment = |sequence| {
@@ -170,7 +170,7 @@ fn ask((ip, port): End, geneve: bool, nonce: u64) -> io::Result<()> {
 }
 
 /// The sequence numbers of the packets that the device decapsulated.
-fn heard(probes: &HashMap<MapData, Address, Probed>, ip: IpAddr, nonce: u64) -> Result<Vec<u32>, Error> {
+fn received(probes: &HashMap<MapData, Address, Probed>, ip: IpAddr, nonce: u64) -> Result<Vec<u32>, Error> {
     match probes.get(&address(ip), 0) {
         Ok(probed) if probed.nonce == nonce => {
             let numbers = probed.echoes.iter().map(|echo| echoed(*echo).0);
@@ -189,13 +189,13 @@ fn expect(probes: &mut HashMap<MapData, Address, Probed>, ip: IpAddr, nonce: u64
 }
 
 fn forget(probes: &mut HashMap<MapData, Address, Probed>, ip: IpAddr) -> Result<(), Error> {
-    crate::bpf::maps::absent_is_fine(probes.remove(&address(ip))).map_err(Error::map("write", PROBES))
+    crate::bpf::maps::ignore_missing(probes.remove(&address(ip))).map_err(Error::map("write", PROBES))
 }
 
 /// Describes the failure and its remedy; `None` if all packets arrived.
-fn problem((ip, port): End, heard: &[u32]) -> Option<String> {
-    let segments = heard.iter().filter(|number| **number > SINGLE).count();
-    if heard.is_empty() {
+fn problem((ip, port): End, arrived: &[u32]) -> Option<String> {
+    let segments = arrived.iter().filter(|number| **number > SINGLE).count();
+    if arrived.is_empty() {
         return Some(format!(
             "tunnel packets to {ip} do not reach the tunnel device: does a rule of this host's firewall drop UDP port {port}? \
             UDP GSO packets, and tunnels that arrive by an unexpected interface, are lost"
@@ -210,8 +210,8 @@ fn problem((ip, port): End, heard: &[u32]) -> Option<String> {
     None
 }
 
-fn judge((ip, port): End, state: &mut State, problem: Option<String>) {
-    state.rest = if problem.is_some() { SOON } else { AGAIN };
+fn record_result((ip, port): End, state: &mut State, problem: Option<String>) {
+    state.ticks_left = if problem.is_some() { RETRY_INTERVAL } else { INTERVAL };
     if state.verdict.as_ref() != Some(&problem) {
         match &problem {
             None => info!(%ip, port, "the self-test of the tunnel device passed"),
@@ -235,8 +235,8 @@ mod tests {
             nothing.contains("do not reach the tunnel device") && nothing.contains("4789"),
             "{nothing}"
         );
-        for heard in [&all[..1], &all[..4], &all[1..8]] {
-            let part = problem(end, heard).expect("a problem");
+        for arrived in [&all[..1], &all[..4], &all[1..8]] {
+            let part = problem(end, arrived).expect("a problem");
             assert!(part.contains("does not arrive whole"), "{part}");
         }
     }
@@ -244,14 +244,18 @@ mod tests {
     #[test]
     fn status_reports_the_latest_result() {
         let end = (IpAddr::from([192, 0, 2, 1]), 4789);
-        let mut tests = Tests::default();
+        let mut tests = SelfTests::default();
         assert_eq!(tests.status(), SelfTest::default());
-        tests.follow(&[(end, 5)].into());
+        tests.sync_devices(&[(end, 5)].into());
         assert_eq!(tests.status(), SelfTest::default());
-        for (problem, rest) in [(None, AGAIN), (Some("broken".to_owned()), SOON), (None, AGAIN)] {
+        for (problem, rest) in [
+            (None, INTERVAL),
+            (Some("broken".to_owned()), RETRY_INTERVAL),
+            (None, INTERVAL),
+        ] {
             let state = tests.states.get_mut(&end).expect("a state");
-            judge(end, state, problem.clone());
-            assert_eq!((state.rest, state.asked), (rest, None));
+            record_result(end, state, problem.clone());
+            assert_eq!((state.ticks_left, state.nonce), (rest, None));
             let expected = SelfTest {
                 done: true,
                 problems: problem.into_iter().collect(),
@@ -265,16 +269,16 @@ mod tests {
     fn every_device_is_tested_one_at_a_time_per_address() {
         let [one, other] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         let (vxlan, geneve) = ((one, 4789), (one, 6081));
-        let mut tests = Tests::default();
-        tests.follow(&[(vxlan, 5), (geneve, 6), ((other, 4789), 5)].into());
-        tests.states.get_mut(&vxlan).expect("a state").asked = Some(7);
+        let mut tests = SelfTests::default();
+        tests.sync_devices(&[(vxlan, 5), (geneve, 6), ((other, 4789), 5)].into());
+        tests.states.get_mut(&vxlan).expect("a state").nonce = Some(7);
         let taken = [vxlan, geneve, (other, 4789)].map(|end| tests.is_taken(end));
         assert_eq!(taken, [false, true, false]);
-        judge(vxlan, tests.states.get_mut(&vxlan).expect("a state"), None);
+        record_result(vxlan, tests.states.get_mut(&vxlan).expect("a state"), None);
         assert!(!tests.status().done, "only one of three tests has finished");
-        tests.follow(&[(vxlan, 5)].into());
+        tests.sync_devices(&[(vxlan, 5)].into());
         assert!(tests.status().done, "the untested devices were removed");
-        tests.follow(&[(vxlan, 8)].into());
+        tests.sync_devices(&[(vxlan, 8)].into());
         assert!(!tests.status().done, "a replaced device must be tested again");
     }
 }

@@ -10,7 +10,7 @@ use overlay::fact::Binding;
 use super::veth;
 use crate::error::Error;
 use crate::sys::links::{Owner, is_ours};
-use crate::sys::netlink::{Kind, Link, Netlink, Owned};
+use crate::sys::netlink::{InterfaceAddress, Kind, Link, Netlink};
 use crate::sys::netns::{self, Identity, Namespace};
 
 /// Why a port cannot be programmed yet, as a message with a remedy.
@@ -19,7 +19,7 @@ pub(crate) struct Waiting(pub(crate) String);
 
 impl From<Error> for Waiting {
     fn from(error: Error) -> Self {
-        Self(error.words())
+        Self(error.with_causes())
     }
 }
 
@@ -34,18 +34,18 @@ pub(crate) enum Bound {
 
 /// The host state against which a binding is checked.
 #[derive(Debug)]
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct HostInterfaces<'a> {
     /// Every interface of the host.
     pub(crate) links: &'a BTreeMap<u32, Link>,
     /// Every address of the host.
-    pub(crate) addresses: Vec<Owned>,
+    pub(crate) addresses: Vec<InterfaceAddress>,
     /// Interfaces that carry tunnels.
     pub(crate) underlay: &'a BTreeSet<u32>,
     /// The interfaces of other endpoints, each with its owner's name for error messages.
     pub(crate) taken: BTreeMap<u32, String>,
 }
 
-impl Surroundings<'_> {
+impl HostInterfaces<'_> {
     /// Finds an interface by name.
     pub(crate) fn named(&self, name: &str) -> Option<&Link> {
         self.links.values().find(|link| link.name == name)
@@ -109,7 +109,7 @@ impl Surroundings<'_> {
                 "{name} is the loopback interface: name a tap or a veth"
             )));
         }
-        if matches!(link.kind, Kind::Joint | Kind::Tunnel(_)) {
+        if matches!(link.kind, Kind::Infrastructure | Kind::Tunnel(_)) {
             return Err(Waiting(format!(
                 "{name} is a bridge, bond, VRF or tunnel device: name a tap or a veth"
             )));

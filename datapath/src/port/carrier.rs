@@ -14,12 +14,12 @@ use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink};
 
 /// The total timeout for all ports of a domain.
-const MOST: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial and the maximum polling interval.
-const STEP: Duration = Duration::from_millis(2);
-const STEP_MOST: Duration = Duration::from_millis(50);
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(50);
 
-/// Waits up to [`MOST`] in total until both ends of every programmed port with a carrier are operational. A port that
+/// Waits up to [`TIMEOUT`] in total until both ends of every programmed port with a carrier are operational. A port that
 /// times out is reported as waiting; a link event follows once it is ready.
 pub(crate) async fn wait(
     netlink: &Netlink,
@@ -33,13 +33,13 @@ pub(crate) async fn wait(
     let mut pending: Vec<_> = programmed
         .filter(|(endpoint, ifindex)| !is_settled(endpoint, *ifindex))
         .collect();
-    let end = Instant::now() + MOST;
-    let mut step = STEP;
+    let end = Instant::now() + TIMEOUT;
+    let mut step = POLL_MIN;
     loop {
         match still_pending(netlink, pending).await {
             Ok(left) => pending = left,
             Err(error) => {
-                warn!(error = error.words(), "cannot see whether interfaces are ready");
+                warn!(error = error.with_causes(), "cannot see whether interfaces are ready");
                 return ports;
             }
         }
@@ -47,7 +47,7 @@ pub(crate) async fn wait(
             break;
         }
         tokio::time::sleep(step).await;
-        step = (step * 2).min(STEP_MOST);
+        step = (step * 2).min(POLL_MAX);
     }
     for (endpoint, _) in pending {
         if let Some(state) = ports.get_mut(&endpoint)
@@ -69,7 +69,7 @@ async fn still_pending(
     for (endpoint, ifindex) in pending {
         let outer = netlink.link(ifindex).await?;
         let outer = outer.as_ref();
-        if outer.is_some_and(is_coming) || is_inner_coming(netlink, outer).await? {
+        if outer.is_some_and(is_pending) || is_inner_pending(netlink, outer).await? {
             left.push((endpoint, ifindex));
         }
     }
@@ -77,16 +77,16 @@ async fn still_pending(
 }
 
 /// Whether a link is up and has a carrier, but is not operational yet.
-fn is_coming(link: &Link) -> bool {
+fn is_pending(link: &Link) -> bool {
     link.up && link.carrier && !link.operational
 }
 
-async fn is_inner_coming(netlink: &Netlink, outer: Option<&Link>) -> Result<bool, Error> {
+async fn is_inner_pending(netlink: &Netlink, outer: Option<&Link>) -> Result<bool, Error> {
     let Some((Some(inner), Some(namespace))) = outer.map(|link| link.peer) else {
         return Ok(false);
     };
-    let inner = netlink.link_of(namespace, inner).await?;
-    Ok(inner.as_ref().is_some_and(is_coming))
+    let inner = netlink.link_in_namespace(namespace, inner).await?;
+    Ok(inner.as_ref().is_some_and(is_pending))
 }
 
 #[cfg(test)]
@@ -101,13 +101,13 @@ mod tests {
             operational,
             ..Link::default()
         };
-        assert!(is_coming(&link(true, true, false)));
+        assert!(is_pending(&link(true, true, false)));
         for other in [
             link(true, true, true),
             link(true, false, false),
             link(false, false, false),
         ] {
-            assert!(!is_coming(&other), "{other:?}");
+            assert!(!is_pending(&other), "{other:?}");
         }
     }
 }

@@ -13,7 +13,7 @@ use rtnetlink::{AddressMessageBuilder, LinkUnspec};
 
 use crate::error::Error;
 use crate::sys::links::{addr_gen_mode, set_ipv6};
-use crate::sys::netlink::{Netlink, OUR_PROTOCOL, Owned};
+use crate::sys::netlink::{InterfaceAddress, Netlink, OUR_PROTOCOL};
 use crate::sys::netns::Namespace;
 use crate::sys::offload;
 use crate::sys::routes::{Route, Via, routes};
@@ -23,7 +23,7 @@ const BACKUP_METRIC: u32 = 30_000;
 
 /// The desired configuration of the veth's end inside the namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Inside {
+pub(crate) struct GuestConfig {
     pub(crate) interface: String,
     pub(crate) mac: [u8; 6],
     pub(crate) mtu: u32,
@@ -35,7 +35,7 @@ pub(crate) struct Inside {
     pub(crate) routes: Arc<BTreeSet<IpNet>>,
 }
 
-impl Inside {
+impl GuestConfig {
     pub(crate) fn of(port: &Port, interface: &str, mtu: u32) -> Self {
         Self {
             interface: interface.to_owned(),
@@ -50,13 +50,13 @@ impl Inside {
 }
 
 /// Configures the interface with index `inner` and sets it up. Only settings that differ are changed.
-pub(crate) async fn set_up(namespace: &Namespace, inner: u32, wanted: Inside) -> Result<(), Error> {
+pub(crate) async fn set_up(namespace: &Namespace, inner: u32, wanted: GuestConfig) -> Result<(), Error> {
     namespace
         .run(async move |netlink: &Netlink| set_up_inside(netlink, inner, &wanted).await)
         .await
 }
 
-async fn set_up_inside(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
+async fn set_up_inside(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Result<(), Error> {
     let Some(link) = netlink.link(inner).await? else {
         return Ok(());
     };
@@ -73,7 +73,7 @@ async fn set_up_inside(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result
             )
             .await?;
     }
-    offload::cut_sctp(&link.name);
+    offload::disable_sctp_gso(&link.name);
     if !link.up && wanted.addresses.keys().any(IpAddr::is_ipv6) {
         prepare_ipv6(netlink, inner, &wanted.interface).await?;
     }
@@ -100,10 +100,10 @@ async fn prepare_ipv6(netlink: &Netlink, inner: u32, interface: &str) -> Result<
         .await
 }
 
-async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
+async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Result<(), Error> {
     // Use a separate connection, because a long dump is abandoned halfway.
-    let there: Vec<Owned> = Netlink::connect()?.addresses_of(inner).await?;
-    let is_wanted = |a: &Owned| wanted.addresses.get(&a.ip) == Some(&a.prefix);
+    let there: Vec<InterfaceAddress> = Netlink::connect()?.addresses_of(inner).await?;
+    let is_wanted = |a: &InterfaceAddress| wanted.addresses.get(&a.ip) == Some(&a.prefix);
     for stale in there.iter().filter(|a| a.ours && !is_wanted(a)) {
         let message = match stale.ip {
             IpAddr::V4(v4) => AddressMessageBuilder::<Ipv4Addr>::new()
@@ -153,7 +153,7 @@ async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> R
 /// Adds a default route in each family that has a gateway. If another interface has the default route, adds the
 /// router's prefixes, and a default route that takes over when that interface is removed. The workload's own routes
 /// stay.
-async fn set_routes(netlink: &Netlink, inner: u32, wanted: &Inside) -> Result<(), Error> {
+async fn set_routes(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Result<(), Error> {
     let there = routes(inner).await?;
     for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
         let gateway = wanted.gateways.iter().find(|ip| default.contains(*ip)).copied();

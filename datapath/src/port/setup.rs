@@ -8,14 +8,14 @@ use overlay::fact::Binding;
 use overlay::forwarding::{Forwarding, Port};
 use overlay::name::{DomainName, EndpointName};
 
-use super::binding::{Bound, Surroundings, Waiting, name_is_taken};
-use super::guest::{self, Inside};
+use super::binding::{Bound, HostInterfaces, Waiting, name_is_taken};
+use super::guest::{self, GuestConfig};
 use super::process::Processes;
 use super::veth;
 use super::watch::Watch;
 use crate::bpf::attach::{Hook, Stubs};
+use crate::bpf::expedited_rcu::{ExpeditedRcu, PORTS_MIN};
 use crate::bpf::maps::Maps;
-use crate::bpf::rcu_expedite::{Hurry, MANY};
 use crate::diff::installed::Installed;
 use crate::lower::{Interface, Interfaces};
 use crate::sys::links::Owner;
@@ -41,7 +41,7 @@ pub enum PortState {
 /// The ports of all domains.
 #[derive(Debug, Default)]
 pub(crate) struct Ports {
-    pub(crate) kept: BTreeMap<DomainName, KeptPorts>,
+    pub(crate) cached: BTreeMap<DomainName, CachedPorts>,
     pub(crate) watch: Watch,
     pub(crate) processes: Processes,
     /// Domains whose ports must be checked in their next change, because an interface or a namespace changed.
@@ -50,22 +50,22 @@ pub(crate) struct Ports {
 
 /// A port that was set up, with a snapshot of its state as visible from the host's namespace.
 #[derive(Debug, Clone)]
-pub(crate) struct Kept {
+pub(crate) struct CachedPort {
     port: Port,
     mtu: u32,
     ready: Ready,
     link: Link,
     namespace: Option<Identity>,
     /// The domain update in which it was last set up, as a sequence number.
-    turn: u64,
+    sequence: u64,
 }
 
 /// The ports of one domain that were set up.
-pub(crate) type KeptPorts = BTreeMap<EndpointName, Kept>;
+pub(crate) type CachedPorts = BTreeMap<EndpointName, CachedPort>;
 
-impl Kept {
+impl CachedPort {
     /// The port's cached interface and state, if its configuration and MTU are unchanged.
-    pub(crate) fn as_it_was(&self, port: &Port, mtu: u32) -> Option<(Interface, PortState)> {
+    pub(crate) fn if_unchanged(&self, port: &Port, mtu: u32) -> Option<(Interface, PortState)> {
         let state = PortState::Programmed {
             ifindex: self.ready.interface.ifindex,
             name: self.ready.name.clone(),
@@ -76,42 +76,42 @@ impl Kept {
 
 /// Number of apparently unchanged ports that each domain update sets up again, oldest first. This restores settings
 /// that were removed inside a namespace.
-const AGAIN: usize = 4;
+const REFRESH_COUNT: usize = 4;
 
 /// The context for setting up ports.
 #[derive(Debug)]
-pub(crate) struct Workbench<'a> {
+pub(crate) struct PortSetup<'a> {
     pub(crate) node: NodeId,
     pub(crate) netlink: &'a Netlink,
     pub(crate) stubs: &'a mut Stubs,
     pub(crate) maps: &'a mut Maps,
     pub(crate) installed: &'a mut Installed,
     pub(crate) processes: &'a mut Processes,
-    pub(crate) surroundings: Surroundings<'a>,
+    pub(crate) host: HostInterfaces<'a>,
 }
 
-impl Workbench<'_> {
+impl PortSetup<'_> {
     /// Sets up the interfaces of a domain's ports, as far as possible, and returns each port's state. All ports are
     /// checked before the first one is changed.
-    pub(crate) async fn ready_all(
+    pub(crate) async fn set_up_all(
         &mut self,
         wanted: &Forwarding,
-        kept: &mut KeptPorts,
+        kept: &mut CachedPorts,
     ) -> (Interfaces, BTreeMap<EndpointName, PortState>) {
         let mut checked = Vec::new();
         for (endpoint, port) in &wanted.ports {
-            let check = self.surroundings.check(&port.binding);
+            let check = self.host.check(&port.binding);
             if let (Ok(Bound::Interface(link)), Binding::Interface { .. }) = (&check, &port.binding) {
                 let whose = format!("{}/{endpoint}", wanted.domain);
-                self.surroundings.taken.insert(link.ifindex, whose);
+                self.host.taken.insert(link.ifindex, whose);
             }
             checked.push((endpoint, port, check));
         }
         kept.retain(|endpoint, _| wanted.ports.contains_key(endpoint));
         let again = oldest(kept);
-        let turn = 1 + kept.values().map(|kept| kept.turn).max().unwrap_or_default();
-        let are_many = checked.len() >= kept.len() + MANY;
-        let _hurry = are_many.then(|| Hurry::begin(&self.stubs.pins)).flatten();
+        let sequence = 1 + kept.values().map(|kept| kept.sequence).max().unwrap_or_default();
+        let are_many = checked.len() >= kept.len() + PORTS_MIN;
+        let _hurry = are_many.then(|| ExpeditedRcu::enable(&self.stubs.pins)).flatten();
         let mut interfaces = Interfaces::new();
         let mut states = BTreeMap::new();
         for (endpoint, port, check) in checked {
@@ -119,12 +119,12 @@ impl Workbench<'_> {
                 !again.contains(endpoint)
                     && check
                         .as_ref()
-                        .is_ok_and(|bound| self.is_as_it_was(kept, wanted, port, bound))
+                        .is_ok_and(|bound| self.is_unchanged(kept, wanted, port, bound))
             });
             let ready = match (as_it_was, check) {
                 (Some(kept), _) => Ok(kept.ready.clone()),
                 (None, Err(waiting)) => Err(waiting),
-                (None, Ok(bound)) => self.ready(wanted, endpoint, port, bound, turn, kept).await,
+                (None, Ok(bound)) => self.set_up(wanted, endpoint, port, bound, sequence, kept).await,
             };
             let state = match ready {
                 Ok(Ready { interface, name }) => {
@@ -144,8 +144,8 @@ impl Workbench<'_> {
         (interfaces, states)
     }
 
-    fn is_as_it_was(&self, kept: &Kept, wanted: &Forwarding, port: &Port, bound: &Bound) -> bool {
-        let link = self.surroundings.links.get(&kept.link.ifindex).map(outline);
+    fn is_unchanged(&self, kept: &CachedPort, wanted: &Forwarding, port: &Port, bound: &Bound) -> bool {
+        let link = self.host.links.get(&kept.link.ifindex).map(without_carrier);
         let mtu = wanted.networks.get(&port.network).map(|segment| segment.mtu.into());
         let namespace = match bound {
             Bound::Interface(_) => None,
@@ -155,14 +155,14 @@ impl Workbench<'_> {
     }
 
     /// Sets up one port's interface and caches the result in `kept`.
-    async fn ready(
+    async fn set_up(
         &mut self,
         wanted: &Forwarding,
         endpoint: &EndpointName,
         port: &Port,
         bound: Bound,
         turn: u64,
-        kept: &mut KeptPorts,
+        kept: &mut CachedPorts,
     ) -> Result<Ready, Waiting> {
         let network = &port.network;
         let segment = wanted.networks.get(network).ok_or_else(|| {
@@ -173,7 +173,7 @@ impl Workbench<'_> {
         let mtu = segment.mtu.into();
         let (ready, namespace) = match (&port.binding, bound) {
             (Binding::Namespace { path, interface }, Bound::Namespace(namespace, identity)) => {
-                let inside = Inside::of(port, interface, mtu);
+                let inside = GuestConfig::of(port, interface, mtu);
                 let owner = Owner {
                     node: self.node,
                     domain: &wanted.domain,
@@ -195,13 +195,13 @@ impl Workbench<'_> {
         };
         // Snapshot the link after setup, to detect later changes.
         if let Some(link) = self.netlink.link(ready.interface.ifindex).await? {
-            let made = Kept {
+            let made = CachedPort {
                 port: port.clone(),
                 mtu,
                 ready: ready.clone(),
-                link: outline(&link),
+                link: without_carrier(&link),
                 namespace,
-                turn,
+                sequence: turn,
             };
             kept.insert(endpoint.clone(), made);
         }
@@ -209,11 +209,11 @@ impl Workbench<'_> {
     }
 
     async fn existing(&mut self, link: &Link, mtu: u32) -> Result<Ready, Waiting> {
-        self.attach_quiet_up(link, mtu).await?;
+        self.attach_and_enable(link, mtu).await?;
         if !matches!(link.kind, Kind::Veth | Kind::Tun) {
             offload::disable_lro(&link.name);
         }
-        let namespace = link.kind == Kind::Veth && link.peer.1.is_some() && !link.queues;
+        let namespace = link.kind == Kind::Veth && link.peer.1.is_some() && !link.has_qdisc;
         let mac = if link.kind == Kind::Tun { [0; 6] } else { link.mac };
         let interface = Interface {
             ifindex: link.ifindex,
@@ -231,11 +231,11 @@ impl Workbench<'_> {
         owner: Owner<'_>,
         path: &Path,
         namespace: &Namespace,
-        inside: Inside,
+        inside: GuestConfig,
     ) -> Result<Ready, Waiting> {
         let name = owner.interface();
-        let kept = match self.surroundings.named(&name).cloned() {
-            Some(link) => self.take_over(owner, &link, namespace, &inside.interface).await?,
+        let kept = match self.host.named(&name).cloned() {
+            Some(link) => self.reuse_veth(owner, &link, namespace, &inside.interface).await?,
             None => None,
         };
         let link = match kept {
@@ -252,8 +252,8 @@ impl Workbench<'_> {
         if link.alias != owner.alias() {
             self.netlink.set_alias(&link, &owner.alias()).await?;
         }
-        offload::cut_sctp(&name);
-        self.attach_quiet_up(&link, inside.mtu).await?;
+        offload::disable_sctp_gso(&name);
+        self.attach_and_enable(&link, inside.mtu).await?;
         if let Some(inner) = link.peer.0 {
             guest::set_up(namespace, inner, inside).await?;
         }
@@ -261,14 +261,14 @@ impl Workbench<'_> {
             ifindex: link.ifindex,
             mac: link.mac,
             // Redirecting straight into the namespace would bypass a qdisc on the host side.
-            namespace: !link.queues,
+            namespace: !link.has_qdisc,
         };
         Ok(Ready { interface, name })
     }
 
     /// Reuses an existing veth if it leads to the right namespace and interface. Otherwise removes its port entry, then
     /// deletes it.
-    async fn take_over(
+    async fn reuse_veth(
         &mut self,
         owner: Owner<'_>,
         link: &Link,
@@ -291,7 +291,7 @@ impl Workbench<'_> {
             .into_iter()
             .chain(bump)
             .collect();
-        self.maps.obey(&close, self.installed)?;
+        self.maps.apply(&close, self.installed)?;
         self.netlink.delete(link).await?;
         Ok(None)
     }
@@ -301,7 +301,7 @@ impl Workbench<'_> {
         owner: Owner<'_>,
         path: &Path,
         namespace: &Namespace,
-        inside: &Inside,
+        inside: &GuestConfig,
     ) -> Result<Link, Waiting> {
         let name = owner.interface();
         veth::create(self.netlink, owner, namespace, inside)
@@ -311,7 +311,7 @@ impl Workbench<'_> {
                 Some(nix::libc::EINVAL) => Waiting(format!(
                     "{} is not a network namespace, or {}",
                     path.display(),
-                    e.words()
+                    e.with_causes()
                 )),
                 _ => e.into(),
             })?;
@@ -321,7 +321,7 @@ impl Workbench<'_> {
 
     /// Attaches the stubs, disables the host's stack on the interface, and only then sets it up. The stubs drop all
     /// traffic until the port is programmed, so none can leak.
-    async fn attach_quiet_up(&mut self, link: &Link, mtu: u32) -> Result<(), Waiting> {
+    async fn attach_and_enable(&mut self, link: &Link, mtu: u32) -> Result<(), Waiting> {
         if !self.stubs.claim_ingress(self.netlink, link).await? {
             return Err(Waiting(format!(
                 "{} has an ingress qdisc, as libvirt adds for <bandwidth><outbound>, and its limit cannot apply: remove it, \
@@ -332,7 +332,7 @@ impl Workbench<'_> {
         for hook in Hook::ENDPOINT {
             self.stubs.attach(link, hook)?;
         }
-        self.netlink.quiet(link, mtu).await?;
+        self.netlink.disable_host_stack(link, mtu).await?;
         if !link.up {
             self.netlink.up(link).await?;
         }
@@ -349,7 +349,7 @@ struct Ready {
 }
 
 /// A link without its carrier state, for comparisons. Carrier changes, such as when a VM starts, need no action.
-pub(crate) fn outline(link: &Link) -> Link {
+pub(crate) fn without_carrier(link: &Link) -> Link {
     Link {
         carrier: false,
         operational: false,
@@ -357,12 +357,12 @@ pub(crate) fn outline(link: &Link) -> Link {
     }
 }
 
-fn oldest(kept: &KeptPorts) -> BTreeSet<EndpointName> {
-    let mut turns: Vec<_> = kept.iter().map(|(endpoint, kept)| (kept.turn, endpoint)).collect();
-    turns.sort_unstable();
-    turns
+fn oldest(kept: &CachedPorts) -> BTreeSet<EndpointName> {
+    let mut by_sequence: Vec<_> = kept.iter().map(|(endpoint, kept)| (kept.sequence, endpoint)).collect();
+    by_sequence.sort_unstable();
+    by_sequence
         .into_iter()
-        .take(AGAIN)
+        .take(REFRESH_COUNT)
         .map(|(_, endpoint)| endpoint.clone())
         .collect()
 }

@@ -3,7 +3,7 @@
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
-use super::guest::Inside;
+use super::guest::GuestConfig;
 use crate::error::Error;
 use crate::sys::links::{Owner, group};
 use crate::sys::netlink::{Link, Netlink};
@@ -14,7 +14,7 @@ pub(crate) async fn create(
     netlink: &Netlink,
     owner: Owner<'_>,
     namespace: &Namespace,
-    inside: &Inside,
+    inside: &GuestConfig,
 ) -> Result<(), Error> {
     let name = owner.interface();
     let inner = LinkMessageBuilder::<LinkUnspec>::new()
@@ -46,7 +46,7 @@ pub(crate) async fn leads_to(
         return Ok(false);
     };
     let fd = u32::try_from(namespace.fd()).unwrap_or_default();
-    if netlink.namespace_number(fd).await? != Some(number) {
+    if netlink.nsid(fd).await? != Some(number) {
         return Ok(false);
     }
     let found = namespace

@@ -8,7 +8,7 @@ use overlay::fact::Binding;
 use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
 
-use super::setup::outline;
+use super::setup::without_carrier;
 use crate::sys::links::Owner;
 use crate::sys::netlink::Link;
 use crate::sys::netns::{self, Identity};
@@ -25,24 +25,24 @@ struct Watched {
     interface: String,
     namespace: Option<PathBuf>,
     waiting: bool,
-    seen: Seen,
+    seen: Snapshot,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Seen {
+struct Snapshot {
     link: Option<Link>,
     namespace: Option<Identity>,
 }
 
 impl Watched {
-    fn look(&self, links: &BTreeMap<u32, Link>) -> Seen {
+    fn snapshot(&self, links: &BTreeMap<u32, Link>) -> Snapshot {
         let link = links.values().find(|link| link.name == self.interface);
         let link = link.map(|link| Link {
             // A waiting port may be waiting for exactly this flag.
             operational: self.waiting && link.operational,
-            ..outline(link)
+            ..without_carrier(link)
         });
-        Seen {
+        Snapshot {
             link,
             namespace: self.namespace.as_deref().and_then(netns::identity),
         }
@@ -72,7 +72,7 @@ impl Watch {
                     Some(path.clone()),
                 ),
             };
-            let seen = Seen {
+            let seen = Snapshot {
                 link: None,
                 namespace: None,
             };
@@ -82,7 +82,7 @@ impl Watch {
                 waiting: is_waiting(endpoint),
                 seen,
             };
-            watched.seen = watched.look(links);
+            watched.seen = watched.snapshot(links);
             self.ports.insert((wanted.domain.clone(), endpoint.clone()), watched);
         }
     }
@@ -91,7 +91,7 @@ impl Watch {
     pub(crate) fn differs(&mut self, links: &BTreeMap<u32, Link>) -> bool {
         let mut differs = false;
         for watched in self.ports.values_mut() {
-            let seen = watched.look(links);
+            let seen = watched.snapshot(links);
             if seen != watched.seen {
                 watched.seen = seen;
                 differs = true;

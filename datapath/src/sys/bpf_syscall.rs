@@ -18,9 +18,9 @@ use nix::libc;
 use crate::error::Error;
 
 /// Maximum number of elements per call, to keep each call short.
-const MOST: usize = 4096;
+const BATCH_MAX: usize = 4096;
 /// The limit up to which a batch grows to fit one hash bucket.
-const ROOM_MAX: usize = 1 << 20;
+const BUCKET_MAX: usize = 1 << 20;
 /// `ENOTSUPP`, returned for map types without batch operations. libc does not define it.
 const NO_BATCHES: i32 = 524;
 
@@ -58,7 +58,7 @@ struct Batch {
 }
 
 /// A handle to a hash, LRU hash, array, trie or program array with keys `K` and values `V`.
-pub(crate) struct Elements<K, V> {
+pub(crate) struct MapHandle<K, V> {
     name: &'static str,
     map: OwnedFd,
     has_batches: bool,
@@ -70,25 +70,25 @@ pub(crate) struct Elements<K, V> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cursor {
     /// The kernel's opaque position; empty at the start.
-    place: Vec<u8>,
-    is_over: bool,
+    position: Vec<u8>,
+    is_done: bool,
 }
 
 impl Cursor {
     /// Whether the iteration has finished.
-    pub(crate) fn is_over(&self) -> bool {
-        self.is_over
+    pub(crate) fn is_done(&self) -> bool {
+        self.is_done
     }
 }
 
 /// A partial failure: `done` elements were processed before the kernel refused one.
 #[derive(Debug)]
-pub(crate) struct Stopped {
+pub(crate) struct BatchError {
     pub(crate) done: usize,
     pub(crate) error: Error,
 }
 
-impl<K, V> fmt::Debug for Elements<K, V> {
+impl<K, V> fmt::Debug for MapHandle<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Elements")
             .field("name", &self.name)
@@ -96,7 +96,7 @@ impl<K, V> fmt::Debug for Elements<K, V> {
     }
 }
 
-impl<K: Pod, V: Pod> Elements<K, V> {
+impl<K: Pod, V: Pod> MapHandle<K, V> {
     /// Opens a handle. Fails unless the map's key and value sizes match `K` and `V`.
     pub(crate) fn of(name: &'static str, map: &Map) -> Result<Self, Error> {
         match map {
@@ -136,8 +136,8 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     pub(crate) fn read_all(&self) -> Result<Vec<(K, V)>, Error> {
         let mut entries = Vec::new();
         let mut cursor = Cursor::default();
-        while !cursor.is_over() {
-            entries.extend(self.walk(&mut cursor, MOST)?);
+        while !cursor.is_done() {
+            entries.extend(self.read_next(&mut cursor, BATCH_MAX)?);
         }
         Ok(entries)
     }
@@ -154,22 +154,22 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     pub(crate) fn count(&self, is_counted: impl Fn(&V) -> bool) -> Result<usize, Error> {
         let mut count = 0;
         let mut cursor = Cursor::default();
-        while !cursor.is_over() {
-            let found = self.walk(&mut cursor, MOST)?;
+        while !cursor.is_done() {
+            let found = self.read_next(&mut cursor, BATCH_MAX)?;
             count += found.iter().filter(|(_, value)| is_counted(value)).count();
         }
         Ok(count)
     }
 
     /// Reads about `most` further entries. A short or empty result does not mean the end; check the cursor.
-    pub(crate) fn walk(&self, cursor: &mut Cursor, most: usize) -> Result<Vec<(K, V)>, Error> {
+    pub(crate) fn read_next(&self, cursor: &mut Cursor, most: usize) -> Result<Vec<(K, V)>, Error> {
         let result = if self.has_batches {
-            match self.walk_batch(cursor, most.clamp(1, MOST)) {
-                Err(e) if lacks_batches(&e) => self.walk_each(cursor, most),
+            match self.read_batch(cursor, most.clamp(1, BATCH_MAX)) {
+                Err(e) if lacks_batches(&e) => self.read_each(cursor, most),
                 other => other,
             }
         } else {
-            self.walk_each(cursor, most)
+            self.read_each(cursor, most)
         };
         result.map_err(self.failed("read"))
     }
@@ -180,21 +180,21 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     }
 
     /// Inserts or replaces entries, in order.
-    pub(crate) fn put(&self, entries: &[(K, V)]) -> Result<(), Stopped> {
-        for (number, chunk) in entries.chunks(MOST).enumerate() {
+    pub(crate) fn put(&self, entries: &[(K, V)]) -> Result<(), BatchError> {
+        for (number, chunk) in entries.chunks(BATCH_MAX).enumerate() {
             let (keys, values): (Vec<K>, Vec<V>) = chunk.iter().copied().unzip();
-            self.many(UPDATE_BATCH, &keys, &values)
-                .map_err(self.stopped(number * MOST))?;
+            self.write_batch(UPDATE_BATCH, &keys, &values)
+                .map_err(self.stopped(number * BATCH_MAX))?;
         }
         Ok(())
     }
 
     /// Removes keys in order, ignoring missing ones.
-    pub(crate) fn remove(&self, keys: &[K]) -> Result<(), Stopped> {
+    pub(crate) fn remove(&self, keys: &[K]) -> Result<(), BatchError> {
         let mut done = 0;
         while let Some(left) = keys.get(done..).filter(|left| !left.is_empty()) {
-            let chunk = &left[..left.len().min(MOST)];
-            done += match self.many(DELETE_BATCH, chunk, &[]) {
+            let chunk = &left[..left.len().min(BATCH_MAX)];
+            done += match self.write_batch(DELETE_BATCH, chunk, &[]) {
                 Ok(()) => chunk.len(),
                 Err((at, error)) if error.raw_os_error() == Some(libc::ENOENT) => at + 1,
                 Err(refused) => return Err(self.stopped(done)(refused)),
@@ -208,9 +208,9 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         move |error| Error::map(action, name)(MapError::IoError(error))
     }
 
-    fn stopped(&self, before: usize) -> impl FnOnce((usize, io::Error)) -> Stopped {
+    fn stopped(&self, before: usize) -> impl FnOnce((usize, io::Error)) -> BatchError {
         let name = self.name;
-        move |(done, error)| Stopped {
+        move |(done, error)| BatchError {
             done: before + done,
             error: match error.raw_os_error() {
                 // A full trie returns ENOSPC, whereas a full hash returns E2BIG.
@@ -221,24 +221,24 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     }
 
     /// Runs an update or delete batch. An error includes the number of elements that were processed.
-    fn many(&self, command: libc::c_long, keys: &[K], values: &[V]) -> Result<(), (usize, io::Error)> {
+    fn write_batch(&self, command: libc::c_long, keys: &[K], values: &[V]) -> Result<(), (usize, io::Error)> {
         if !self.has_batches || keys.len() == 1 {
-            return self.each(command, keys, values);
+            return self.write_each(command, keys, values);
         }
         let mut batch = self.batch(keys.as_ptr(), values.as_ptr(), keys.len());
         // SAFETY: `batch` points to `count` keys and, for an update, as many values, which the kernel only reads.
         match unsafe { bpf(command, &mut batch) } {
-            Err(e) if lacks_batches(&e) => self.each(command, keys, values),
+            Err(e) if lacks_batches(&e) => self.write_each(command, keys, values),
             result => result.map_err(|e| (batch.count as usize, e)),
         }
     }
 
-    fn each(&self, command: libc::c_long, keys: &[K], values: &[V]) -> Result<(), (usize, io::Error)> {
+    fn write_each(&self, command: libc::c_long, keys: &[K], values: &[V]) -> Result<(), (usize, io::Error)> {
         for (at, key) in keys.iter().enumerate() {
             let value = values.get(at).map_or(0, address);
             let single = if command == UPDATE_BATCH { UPDATE } else { DELETE };
             // SAFETY: the kernel reads a key and, for an update, a value, both of which outlive the call.
-            unsafe { self.one(single, address(key), value) }.map_err(|e| (at, e))?;
+            unsafe { self.call(single, address(key), value) }.map_err(|e| (at, e))?;
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
     fn lookup(&self, key: &K) -> io::Result<Option<V>> {
         let mut value = MaybeUninit::<V>::uninit();
         // SAFETY: `key` is a valid key, and `value` has room for a value.
-        match unsafe { self.one(LOOKUP, address(key), value.as_mut_ptr() as u64) } {
+        match unsafe { self.call(LOOKUP, address(key), value.as_mut_ptr() as u64) } {
             // SAFETY: the kernel initialized the value, and any bytes are a valid `Pod`.
             Ok(()) => Ok(Some(unsafe { value.assume_init() })),
             Err(e) if e.raw_os_error() == Some(libc::ENOENT) => Ok(None),
@@ -254,17 +254,17 @@ impl<K: Pod, V: Pod> Elements<K, V> {
         }
     }
 
-    fn walk_batch(&self, cursor: &mut Cursor, most: usize) -> io::Result<Vec<(K, V)>> {
+    fn read_batch(&self, cursor: &mut Cursor, most: usize) -> io::Result<Vec<(K, V)>> {
         let mut room = most;
         loop {
             let (mut keys, mut values) = (Vec::<K>::with_capacity(room), Vec::<V>::with_capacity(room));
             // The position is a four-byte bucket index for a hash, and a key for an array or a trie.
             let mut place = vec![0_u8; size_of::<K>().max(4)];
             let mut batch = self.batch(keys.as_mut_ptr(), values.as_mut_ptr(), room);
-            batch.from = if cursor.place.is_empty() {
+            batch.from = if cursor.position.is_empty() {
                 0
             } else {
-                cursor.place.as_ptr() as u64
+                cursor.position.as_ptr() as u64
             };
             batch.to = place.as_mut_ptr() as u64;
             // SAFETY: the buffers have room for `count` keys and values and for a position. The start position is null
@@ -272,9 +272,9 @@ impl<K: Pod, V: Pod> Elements<K, V> {
             let result = unsafe { bpf(LOOKUP_BATCH, &mut batch) };
             match result.as_ref().map_err(io::Error::raw_os_error) {
                 Ok(()) => {}
-                Err(Some(libc::ENOENT)) => cursor.is_over = true,
+                Err(Some(libc::ENOENT)) => cursor.is_done = true,
                 // One hash bucket has more elements than the buffers hold.
-                Err(Some(libc::ENOSPC)) if room < ROOM_MAX => {
+                Err(Some(libc::ENOSPC)) if room < BUCKET_MAX => {
                     room *= 4;
                     continue;
                 }
@@ -285,25 +285,25 @@ impl<K: Pod, V: Pod> Elements<K, V> {
             unsafe { keys.set_len(count) };
             // SAFETY: as above.
             unsafe { values.set_len(count) };
-            cursor.place = place;
+            cursor.position = place;
             return Ok(keys.into_iter().zip(values).collect());
         }
     }
 
-    fn walk_each(&self, cursor: &mut Cursor, most: usize) -> io::Result<Vec<(K, V)>> {
+    fn read_each(&self, cursor: &mut Cursor, most: usize) -> io::Result<Vec<(K, V)>> {
         let mut entries = Vec::new();
         while entries.len() < most {
-            let from = if cursor.place.is_empty() {
+            let from = if cursor.position.is_empty() {
                 0
             } else {
-                cursor.place.as_ptr() as u64
+                cursor.position.as_ptr() as u64
             };
             let mut next = MaybeUninit::<K>::uninit();
             // SAFETY: `from` is null or points to a key, and `next` has room for a key.
-            match unsafe { self.one(NEXT_KEY, from, next.as_mut_ptr() as u64) } {
+            match unsafe { self.call(NEXT_KEY, from, next.as_mut_ptr() as u64) } {
                 Ok(()) => {}
                 Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {
-                    cursor.is_over = true;
+                    cursor.is_done = true;
                     break;
                 }
                 Err(e) => return Err(e),
@@ -312,7 +312,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
             let key = unsafe { next.assume_init() };
             // SAFETY: `K` is a `Pod` without padding, so all of its bytes are initialized.
             let bytes = unsafe { std::slice::from_raw_parts(from_ref(&key).cast::<u8>(), size_of::<K>()) };
-            cursor.place = bytes.to_vec();
+            cursor.position = bytes.to_vec();
             entries.extend(self.lookup(&key)?.map(|value| (key, value)));
         }
         Ok(entries)
@@ -333,7 +333,7 @@ impl<K: Pod, V: Pod> Elements<K, V> {
 
     /// # Safety
     /// `key` and `value` must be the addresses that `command` expects: of a `K`, and of a `V` or a second `K`.
-    unsafe fn one(&self, command: libc::c_long, key: u64, value: u64) -> io::Result<()> {
+    unsafe fn call(&self, command: libc::c_long, key: u64, value: u64) -> io::Result<()> {
         let mut element = Element {
             map: self.map.as_raw_fd().cast_unsigned(),
             zero: 0,
@@ -398,8 +398,8 @@ mod tests {
         (Key::new(64 + 96 + 24, key), route)
     }
 
-    fn elements<K: Pod, V: Pod>(ebpf: &aya::Ebpf, name: &'static str, has_batches: bool) -> Elements<K, V> {
-        let mut elements = Elements::of(name, ebpf.map(name).expect("a map")).expect("the sizes agree");
+    fn elements<K: Pod, V: Pod>(ebpf: &aya::Ebpf, name: &'static str, has_batches: bool) -> MapHandle<K, V> {
+        let mut elements = MapHandle::of(name, ebpf.map(name).expect("a map")).expect("the sizes agree");
         elements.has_batches = has_batches;
         elements
     }
@@ -411,7 +411,7 @@ mod tests {
         }
         for has_batches in [true, false] {
             let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
-            let hops: Elements<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
+            let hops: MapHandle<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
             assert_eq!(hops.read().expect("read"), BTreeMap::new());
             let all: Vec<_> = (0..10_000).map(hop).collect();
             hops.put(&all).expect("write");
@@ -424,7 +424,7 @@ mod tests {
             let odd = all.iter().filter(|(key, _)| key.index % 2 == 1);
             assert_eq!(hops.read().expect("read"), odd.copied().collect());
 
-            let slots: Elements<u32, u32> = elements(&ebpf, "GENERATIONS", has_batches);
+            let slots: MapHandle<u32, u32> = elements(&ebpf, "GENERATIONS", has_batches);
             slots.put(&[(0, 5), (81_919, 6)]).expect("write");
             let read = slots.read().expect("read");
             assert_eq!((read.len(), read[&0], read[&1], read[&81_919]), (81_920, 5, 0, 6));
@@ -438,13 +438,13 @@ mod tests {
         }
         for has_batches in [true, false] {
             let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
-            let routes: Elements<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
+            let routes: MapHandle<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
             let all: Vec<_> = (0..200).map(route).collect();
             routes.put(&all).expect("write");
             routes.remove(&[route(3).0, route(3).0, route(4).0]).expect("removed");
             let (mut cursor, mut seen) = (Cursor::default(), Vec::new());
-            while !cursor.is_over() {
-                seen.extend(routes.walk(&mut cursor, 7).expect("read"));
+            while !cursor.is_done() {
+                seen.extend(routes.read_next(&mut cursor, 7).expect("read"));
             }
             let mut vnis: Vec<u32> = seen.iter().map(|(_, route)| route.vni).collect();
             vnis.sort_unstable();
@@ -461,12 +461,12 @@ mod tests {
             let mut loader = EbpfLoader::new();
             loader.map_max_entries("HOPS", 100).map_max_entries("ROUTES", 10);
             let ebpf = loader.load(OBJECT).expect("create the maps");
-            let hops: Elements<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
+            let hops: MapHandle<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
             let stopped = hops.put(&(0..200).map(hop).collect::<Vec<_>>()).expect_err("full");
             assert!(
                 matches!(
                     stopped,
-                    Stopped {
+                    BatchError {
                         done: 100,
                         error: Error::Full { table: "HOPS" }
                     }
@@ -474,12 +474,12 @@ mod tests {
                 "{stopped:?}"
             );
             assert_eq!(hops.read().expect("read").len(), 100);
-            let routes: Elements<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
+            let routes: MapHandle<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
             let stopped = routes.put(&(0..20).map(route).collect::<Vec<_>>()).expect_err("full");
             assert!(
                 matches!(
                     stopped,
-                    Stopped {
+                    BatchError {
                         done: 10,
                         error: Error::Full { table: "ROUTES" }
                     }
@@ -497,11 +497,11 @@ mod tests {
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = ebpf.map("HOPS").expect("a map");
         assert!(matches!(
-            Elements::<u32, Hop>::of("HOPS", map),
+            MapHandle::<u32, Hop>::of("HOPS", map),
             Err(Error::Part("HOPS"))
         ));
         assert!(matches!(
-            Elements::<MemberKey, u32>::of("HOPS", map),
+            MapHandle::<MemberKey, u32>::of("HOPS", map),
             Err(Error::Part("HOPS"))
         ));
     }

@@ -40,12 +40,12 @@ const GROUPS: [MulticastGroup; 9] = [
 /// A subscription to rtnetlink notifications, which ends on drop.
 #[derive(Debug)]
 pub(crate) struct Events {
-    happened: Arc<Happened>,
+    dirty: Arc<DirtyFlags>,
     listener: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-struct Happened {
+struct DirtyFlags {
     bits: AtomicU8,
     woken: Notify,
 }
@@ -61,29 +61,32 @@ impl Events {
     /// an overflow cannot lose replies to requests.
     pub(crate) fn subscribe() -> Result<Self, Error> {
         let (connection, _, messages) = rtnetlink::new_multicast_connection(&GROUPS).map_err(connect_failed)?;
-        let happened = Arc::new(Happened {
+        let happened = Arc::new(DirtyFlags {
             bits: AtomicU8::new(ALL),
             woken: Notify::new(),
         });
         let listener = tokio::spawn(listen(connection, messages, Arc::clone(&happened)));
-        Ok(Self { happened, listener })
+        Ok(Self {
+            dirty: happened,
+            listener,
+        })
     }
 
     /// Whether the subscription has ended, so that another one is needed.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.listener.is_finished()
     }
 
     /// Returns and clears the dirty flags.
     pub(crate) fn take(&self) -> u8 {
-        self.happened.bits.swap(0, Ordering::AcqRel)
+        self.dirty.bits.swap(0, Ordering::AcqRel)
     }
 
     /// Resolves when a flag is set, which also happens when the subscription ends. Cancel-safe.
     pub(crate) async fn wait(&self) {
-        while self.happened.bits.load(Ordering::Acquire) == 0 {
+        while self.dirty.bits.load(Ordering::Acquire) == 0 {
             // `Notify` stores a permit, so a flag that was set after the check is not missed.
-            self.happened.woken.notified().await;
+            self.dirty.woken.notified().await;
         }
     }
 }
@@ -91,7 +94,7 @@ impl Events {
 async fn listen(
     connection: impl Future<Output = ()>,
     mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
-    happened: Arc<Happened>,
+    happened: Arc<DirtyFlags>,
 ) {
     let note = |bits| {
         happened.bits.fetch_or(bits, Ordering::AcqRel);

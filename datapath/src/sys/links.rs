@@ -79,7 +79,7 @@ pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
 impl Netlink {
     /// Disables IPv6, address generation and ARP on an interface, so that the host's stack stays silent on it, and sets
     /// its MTU.
-    pub(crate) async fn quiet(&self, link: &Link, mtu: u32) -> Result<(), Error> {
+    pub(crate) async fn disable_host_stack(&self, link: &Link, mtu: u32) -> Result<(), Error> {
         set_ipv6(&link.name, "disable_ipv6", "1")?;
         let name = &link.name;
         match self

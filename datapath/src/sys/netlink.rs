@@ -54,7 +54,7 @@ pub(crate) struct Link {
     pub(crate) operational: bool,
     pub(crate) no_arp: bool,
     /// It has a root qdisc, which may limit what it sends.
-    pub(crate) queues: bool,
+    pub(crate) has_qdisc: bool,
     /// The bridge, bond or VRF it is a port of.
     pub(crate) master: Option<u32>,
     /// A veth's peer: its index, and its namespace ID (nsid) if it is in another namespace.
@@ -70,14 +70,14 @@ pub(crate) enum Kind {
     /// A VXLAN or Geneve device.
     Tunnel(Tunnel),
     /// A bridge, bond, VRF or encrypted tunnel, which cannot be a workload's interface.
-    Joint,
+    Infrastructure,
     #[default]
     Other,
 }
 
 /// An address of an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Owned {
+pub(crate) struct InterfaceAddress {
     pub(crate) ifindex: u32,
     pub(crate) ip: IpAddr,
     pub(crate) prefix: u8,
@@ -118,7 +118,7 @@ pub(crate) struct Neighbour {
     /// We added it.
     pub(crate) ours: bool,
     /// It is a static entry, which Fabric must not change.
-    pub(crate) fixed: bool,
+    pub(crate) is_static: bool,
 }
 
 /// Neighbours by interface and address.
@@ -127,8 +127,8 @@ pub(crate) type Neighbours = BTreeMap<(u32, IpAddr), Neighbour>;
 /// The packets that the kernel has dropped on an interface since it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Statistics {
-    pub(crate) received: u64,
-    pub(crate) sent: u64,
+    pub(crate) rx_dropped: u64,
+    pub(crate) tx_dropped: u64,
 }
 
 impl Netlink {
@@ -186,7 +186,7 @@ impl Netlink {
     }
 
     /// One interface in the namespace with the given nsid; `None` if either is gone.
-    pub(crate) async fn link_of(&self, namespace: i32, ifindex: u32) -> Result<Option<Link>, Error> {
+    pub(crate) async fn link_in_namespace(&self, namespace: i32, ifindex: u32) -> Result<Option<Link>, Error> {
         let mut get = self.handle.link().get().match_index(ifindex);
         get.message_mut().attributes.push(LinkAttribute::IfNetnsId(namespace));
         match get.execute().try_next().await {
@@ -197,7 +197,7 @@ impl Netlink {
     }
 
     /// Every address of every interface.
-    pub(crate) async fn addresses(&self) -> Result<Vec<Owned>, Error> {
+    pub(crate) async fn addresses(&self) -> Result<Vec<InterfaceAddress>, Error> {
         let messages = dump(&self.handle, RouteNetlinkMessage::GetAddress(AddressMessage::default())).await;
         Ok(messages
             .map_err(Error::netlink("list addresses"))?
@@ -211,7 +211,7 @@ impl Netlink {
 
     /// The addresses of an interface in a workload's namespace. The workload controls their number, so at most
     /// `READ_MAX` are read.
-    pub(crate) async fn addresses_of(&self, ifindex: u32) -> Result<Vec<Owned>, Error> {
+    pub(crate) async fn addresses_of(&self, ifindex: u32) -> Result<Vec<InterfaceAddress>, Error> {
         let all = at_most(READ_MAX, self.handle.address().get().execute()).await;
         let all = all.map_err(Error::netlink("list the addresses in the namespace"))?;
         let all = all.iter().filter_map(parse_address);
@@ -288,7 +288,7 @@ impl Netlink {
     }
 
     /// The nsid that this namespace has assigned to the one open as `file`; `None` if there is none.
-    pub(crate) async fn namespace_number(&self, file: u32) -> Result<Option<i32>, Error> {
+    pub(crate) async fn nsid(&self, file: u32) -> Result<Option<i32>, Error> {
         let mut message = NsidMessage::default();
         message.attributes.push(NsidAttribute::Fd(file));
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetNsId(message));
@@ -348,7 +348,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
             LinkAttribute::Group(group) => link.group = *group,
             LinkAttribute::Address(mac) => link.mac = mac.as_slice().try_into().unwrap_or_default(),
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
-            LinkAttribute::Qdisc(kind) => link.queues = !matches!(kind.as_str(), "noqueue" | "noop"),
+            LinkAttribute::Qdisc(kind) => link.has_qdisc = !matches!(kind.as_str(), "noqueue" | "noop"),
             LinkAttribute::Carrier(carrier) => link.carrier = *carrier != 0,
             LinkAttribute::OperState(state) => oper_state = *state,
             LinkAttribute::Controller(master) => link.master = Some(*master).filter(|master| *master != 0),
@@ -370,8 +370,8 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
 fn parse_statistics(message: &LinkMessage) -> Option<Statistics> {
     message.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::Stats64(counts) => Some(Statistics {
-            received: counts.rx_dropped + counts.rx_errors,
-            sent: counts.tx_dropped + counts.tx_errors,
+            rx_dropped: counts.rx_dropped + counts.rx_errors,
+            tx_dropped: counts.tx_dropped + counts.tx_errors,
         }),
         _ => None,
     })
@@ -382,13 +382,13 @@ fn kind(info: &LinkInfo) -> Option<Kind> {
         LinkInfo::Kind(InfoKind::Veth) => Some(Kind::Veth),
         LinkInfo::Kind(InfoKind::Tun) => Some(Kind::Tun),
         LinkInfo::Kind(InfoKind::Bridge | InfoKind::Bond | InfoKind::Vrf | InfoKind::Wireguard | InfoKind::Xfrm) => {
-            Some(Kind::Joint)
+            Some(Kind::Infrastructure)
         }
         other => tunnel::tunnel(other).map(Kind::Tunnel),
     }
 }
 
-fn parse_address(message: &AddressMessage) -> Option<Owned> {
+fn parse_address(message: &AddressMessage) -> Option<InterfaceAddress> {
     let mut address = None;
     let mut local = None;
     let mut ours = false;
@@ -402,7 +402,7 @@ fn parse_address(message: &AddressMessage) -> Option<Owned> {
     }
     // On a point-to-point link, `Address` is the peer's address.
     let ip = local.or(address)?;
-    Some(Owned {
+    Some(InterfaceAddress {
         ifindex: message.header.index,
         ip,
         prefix: message.header.prefix_len,
@@ -476,7 +476,7 @@ fn parse_neighbour(message: &NeighbourMessage) -> Option<((u32, IpAddr), Neighbo
         Neighbour {
             mac: mac.filter(|_| valid),
             ours,
-            fixed,
+            is_static: fixed,
         },
     ))
 }

@@ -51,12 +51,12 @@ struct Set {
 }
 
 /// A feature's bit index, and the number of words in the kernel's feature bitmap.
-type Place = Option<(usize, u32)>;
+type FeatureBit = Option<(usize, u32)>;
 
 /// Disables SCTP GSO on an interface, so that the kernel segments in software. If this fails, only SCTP bursts are
 /// lost.
-pub(crate) fn cut_sctp(interface: &str) {
-    static PLACE: OnceLock<Place> = OnceLock::new();
+pub(crate) fn disable_sctp_gso(interface: &str) {
+    static PLACE: OnceLock<FeatureBit> = OnceLock::new();
     if let Err(refused) = disable(interface, SCTP, &PLACE) {
         debug!(interface, %refused, "SCTP may send GSO packets");
     }
@@ -65,14 +65,14 @@ pub(crate) fn cut_sctp(interface: &str) {
 /// Disables LRO, as the kernel does wherever it forwards: some drivers deliver merged packets that cannot be segmented
 /// again.
 pub(crate) fn disable_lro(interface: &str) {
-    static PLACE: OnceLock<Place> = OnceLock::new();
+    static PLACE: OnceLock<FeatureBit> = OnceLock::new();
     if let Err(error) = disable(interface, "rx-lro", &PLACE) {
         warn!(interface, %error, "cannot disable LRO; merged packets may be dropped as `mtu`");
     }
 }
 
 /// Turns a feature off. `cache` holds its bit index, which is the same for all interfaces.
-fn disable(interface: &str, feature: &str, cache: &OnceLock<Place>) -> io::Result<()> {
+fn disable(interface: &str, feature: &str, cache: &OnceLock<FeatureBit>) -> io::Result<()> {
     let place = match cache.get() {
         Some(place) => *place,
         None => {
@@ -89,17 +89,17 @@ fn disable(interface: &str, feature: &str, cache: &OnceLock<Place>) -> io::Resul
         features: [[0; 2]; WORDS],
     };
     set.features[number / 32][0] = 1 << (number % 32);
-    ask(interface, &mut set)
+    run_command(interface, &mut set)
 }
 
-fn find(interface: &str, feature: &str) -> io::Result<Place> {
+fn find(interface: &str, feature: &str) -> io::Result<FeatureBit> {
     let mut count = Count {
         command: 0x37, // ETHTOOL_GSSET_INFO
         reserved: 0,
         lists: 1 << FEATURES,
         count: 0,
     };
-    ask(interface, &mut count)?;
+    run_command(interface, &mut count)?;
     let mut names = Names {
         command: 0x1b, // ETHTOOL_GSTRINGS
         list: FEATURES,
@@ -109,7 +109,7 @@ fn find(interface: &str, feature: &str) -> io::Result<Place> {
     if count.count as usize > names.names.len() {
         return Err(io::Error::other("the kernel has more features than are known"));
     }
-    ask(interface, &mut names)?;
+    run_command(interface, &mut names)?;
     let is_it = |name: &[u8; NAME]| name.split(|byte| *byte == 0).next() == Some(feature.as_bytes());
     Ok(names
         .names
@@ -119,7 +119,7 @@ fn find(interface: &str, feature: &str) -> io::Result<Place> {
 }
 
 /// Runs an ethtool command. The kernel writes its reply into `command`.
-fn ask<T>(interface: &str, command: &mut T) -> io::Result<()> {
+fn run_command<T>(interface: &str, command: &mut T) -> io::Result<()> {
     let mut request = request(interface)?;
     request.ifr_ifru.ifru_data = std::ptr::from_mut(command).cast();
     let socket = UnixDatagram::unbound()?;

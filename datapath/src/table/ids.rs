@@ -13,7 +13,7 @@ const LABEL: usize = 63;
 
 /// A name as stored in the map: domain and endpoint, each padded with zeros. The endpoint is empty in a domain's own
 /// name.
-pub(crate) type Encoded = [u8; 2 * LABEL + 2];
+pub(crate) type EncodedName = [u8; 2 * LABEL + 2];
 
 /// The name of a domain or an endpoint that has a local ID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +25,8 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    pub(crate) fn encode(&self) -> Encoded {
-        let mut bytes = [0; size_of::<Encoded>()];
+    pub(crate) fn encode(&self) -> EncodedName {
+        let mut bytes = [0; size_of::<EncodedName>()];
         let (domain, endpoint) = bytes.split_at_mut(LABEL);
         let fill = |to: &mut [u8], label: &str| to.iter_mut().zip(label.bytes()).for_each(|(to, byte)| *to = byte);
         fill(domain, self.domain.as_str());
@@ -35,7 +35,7 @@ impl Name {
     }
 
     /// Returns `None` if the bytes are not a valid encoding.
-    pub(crate) fn decode(bytes: &Encoded) -> Option<Self> {
+    pub(crate) fn decode(bytes: &EncodedName) -> Option<Self> {
         let text = |part: &[u8]| {
             let end = part.iter().position(|byte| *byte == 0).unwrap_or(part.len());
             String::from_utf8(part.get(..end)?.to_vec()).ok()
@@ -56,37 +56,37 @@ impl Name {
 
 /// The two-way mapping between local IDs and names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Numbers {
+pub(crate) struct LocalIds {
     names: BTreeMap<u32, Name>,
-    numbers: BTreeMap<Name, u32>,
+    ids: BTreeMap<Name, u32>,
 }
 
 /// The local IDs of one domain and of its endpoints on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DomainNumbers {
+pub(crate) struct DomainIds {
     /// The domain's ID.
     pub(crate) domain: u32,
     /// The IDs of its local endpoints.
     pub(crate) endpoints: BTreeMap<EndpointName, u32>,
 }
 
-impl FromIterator<(u32, Name)> for Numbers {
+impl FromIterator<(u32, Name)> for LocalIds {
     fn from_iter<I: IntoIterator<Item = (u32, Name)>>(pairs: I) -> Self {
         let names: BTreeMap<_, _> = pairs.into_iter().collect();
         let numbers = names.iter().map(|(number, name)| (name.clone(), *number)).collect();
-        Self { names, numbers }
+        Self { names, ids: numbers }
     }
 }
 
-impl Numbers {
+impl LocalIds {
     /// The name that has this ID.
     pub(crate) fn name(&self, number: u32) -> Option<&Name> {
         self.names.get(&number)
     }
 
     /// The ID of a name.
-    pub(crate) fn number(&self, name: &Name) -> Option<u32> {
-        self.numbers.get(name).copied()
+    pub(crate) fn id(&self, name: &Name) -> Option<u32> {
+        self.ids.get(name).copied()
     }
 
     /// All allocated IDs with their names.
@@ -101,7 +101,7 @@ impl Numbers {
 
     /// Assigns IDs to a domain and its ports, and also returns the new ones, which must be written to the map. Zero is
     /// never assigned.
-    pub(crate) fn assign(&mut self, wanted: &Forwarding) -> (DomainNumbers, Vec<(u32, Name)>) {
+    pub(crate) fn assign(&mut self, wanted: &Forwarding) -> (DomainIds, Vec<(u32, Name)>) {
         self.assign_names(&wanted.domain, wanted.ports.keys())
     }
 
@@ -109,17 +109,17 @@ impl Numbers {
         &mut self,
         domain: &DomainName,
         endpoints: impl ExactSizeIterator<Item = &'a EndpointName>,
-    ) -> (DomainNumbers, Vec<(u32, Name)>) {
+    ) -> (DomainIds, Vec<(u32, Name)>) {
         let mut fresh = Vec::new();
         let mut number = |endpoint: Option<&EndpointName>| {
             let name = Name {
                 domain: domain.clone(),
                 endpoint: endpoint.cloned(),
             };
-            self.numbers.get(&name).copied().unwrap_or_else(|| {
+            self.ids.get(&name).copied().unwrap_or_else(|| {
                 let number = self.names.last_key_value().map_or(1, |(highest, _)| highest + 1);
                 self.names.insert(number, name.clone());
-                self.numbers.insert(name.clone(), number);
+                self.ids.insert(name.clone(), number);
                 fresh.push((number, name));
                 number
             })
@@ -128,11 +128,11 @@ impl Numbers {
         let endpoints = endpoints
             .map(|endpoint| (endpoint.clone(), number(Some(endpoint))))
             .collect();
-        (DomainNumbers { domain, endpoints }, fresh)
+        (DomainIds { domain, endpoints }, fresh)
     }
 
     /// The allocated IDs that are not in `used`.
-    pub(crate) fn spare(&self, used: &BTreeSet<u32>) -> Vec<u32> {
+    pub(crate) fn unused(&self, used: &BTreeSet<u32>) -> Vec<u32> {
         self.names
             .keys()
             .filter(|number| !used.contains(number))
@@ -143,7 +143,7 @@ impl Numbers {
     /// Releases an ID. Call it only after the ID's entries and counters have been removed.
     pub(crate) fn release(&mut self, number: u32) {
         if let Some(name) = self.names.remove(&number) {
-            self.numbers.remove(&name);
+            self.ids.remove(&name);
         }
     }
 }
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn ids_are_stable_and_unique() {
-        let mut numbers = Numbers::from_iter([(7, name("blue", None))]);
+        let mut numbers = LocalIds::from_iter([(7, name("blue", None))]);
         let (red, fresh) = numbers.assign(&forwarding("red"));
         assert_eq!(fresh.len(), 1 + red.endpoints.len());
         assert!(red.domain > 7);
@@ -185,8 +185,8 @@ mod tests {
 
     #[test]
     fn only_unused_ids_are_releasable() {
-        let mut numbers = Numbers::from_iter([(1, name("red", None)), (2, name("red", Some("web")))]);
-        assert_eq!(numbers.spare(&[1].into()), [2]);
+        let mut numbers = LocalIds::from_iter([(1, name("red", None)), (2, name("red", Some("web")))]);
+        assert_eq!(numbers.unused(&[1].into()), [2]);
         numbers.release(2);
         assert_eq!(numbers.name(2), None);
         assert_eq!(numbers.len(), 1);

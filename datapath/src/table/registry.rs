@@ -6,7 +6,7 @@ use aya::Pod;
 use aya::maps::lpm_trie::Key as TrieKey;
 use datapath_common as abi;
 
-use super::ids::Encoded;
+use super::ids::EncodedName;
 
 /// Passes the table to another macro.
 macro_rules! map_table {
@@ -96,7 +96,7 @@ macro_rules! map_table {
                 "AUDITS": abi::MemberKey => abi::Count, Layout;
                 "DROPS": abi::DropKey => abi::Count, Persistent;
                 "PROBES": abi::Address => abi::probe::Probed, Layout;
-                "NUMBERS": u32 => Encoded, Persistent;
+                "NUMBERS": u32 => EncodedName, Persistent;
                 "LOADS": u32 => u32, Persistent;
                 "READINESS": abi::gateway::ReadinessKey => u32, Persistent;
                 "STEP_COUNTS": u32 => abi::step::StepCounts, Layout;

@@ -16,7 +16,7 @@ pub(crate) const PREFIX_HEAD: u32 = 64;
 
 impl Tables {
     /// The local IDs of domains and endpoints that entries reference.
-    pub(crate) fn numbers_in_use(&self) -> BTreeSet<u32> {
+    pub(crate) fn local_ids_in_use(&self) -> BTreeSet<u32> {
         let ports = self.ports.values().flat_map(|port| [port.domain, port.endpoint]);
         let segments = self.segments.values().map(|segment| segment.domain);
         ports
@@ -67,7 +67,7 @@ impl Tables {
     }
 
     /// Whether a set or a router uses this ID.
-    pub(crate) fn has_number(&self, number: u32) -> bool {
+    pub(crate) fn has_set_id(&self, number: u32) -> bool {
         members(&self.rules, number).next().is_some()
             || members(&self.hops, number).next().is_some()
             || members(&self.floods, number).next().is_some()
@@ -77,7 +77,7 @@ impl Tables {
     }
 
     /// The highest ID of any set or router.
-    pub(crate) fn highest_number(&self) -> u32 {
+    pub(crate) fn highest_set_id(&self) -> u32 {
         let sets = [
             self.rules.last_key_value().map(|(key, _)| key.set),
             self.hops.last_key_value().map(|(k, _)| k.set),

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use crate::bpf::attach::{Hook, Stubs};
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::sys::links::{ALIAS, fnv1a, group};
 use crate::sys::netlink::{Kind, Link, Netlink};
 use crate::sys::tunnel::Tunnel;
@@ -24,7 +24,7 @@ use crate::sys::tunnel::Tunnel;
 /// The source port range for tunnels (RFC 7348 section 5).
 const SOURCE_PORTS: (u16, u16) = (49_152, 65_535);
 /// Ticks between two attempts to create a missing device.
-const REST: u32 = 10;
+const RETRY_TICKS: u32 = 10;
 
 /// The status of a tunnel device, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,13 +42,13 @@ pub struct Device {
 /// The state of the tunnel devices that are needed.
 #[derive(Debug, Default)]
 pub(crate) struct Devices {
-    made: BTreeMap<&'static str, Made>,
+    states: BTreeMap<&'static str, DeviceState>,
     /// Ticks until the next attempt to create missing devices.
-    rest: u32,
+    ticks_left: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Made {
+struct DeviceState {
     device: Device,
     /// 0 if the device is unavailable.
     ifindex: u32,
@@ -58,22 +58,25 @@ struct Made {
 
 impl Devices {
     pub(crate) fn status(&self) -> Vec<Device> {
-        self.made.values().map(|made| made.device.clone()).collect()
+        self.states.values().map(|made| made.device.clone()).collect()
     }
 
     /// The index of a device that is in use, else 0.
     pub(crate) fn index(&self, encapsulation: Encapsulation) -> u32 {
-        self.made.get(word(encapsulation)).map_or(0, |made| made.ifindex)
+        self.states.get(kind_name(encapsulation)).map_or(0, |made| made.ifindex)
     }
 
     /// Makes the next tick retry missing devices and remove unused ones.
-    pub(crate) fn look_soon(&mut self) {
-        self.rest = 0;
+    pub(crate) fn retry_soon(&mut self) {
+        self.ticks_left = 0;
     }
 
     /// The interface indexes of the devices in use.
     pub(crate) fn indices(&self) -> impl Iterator<Item = u32> {
-        self.made.values().map(|made| made.ifindex).filter(|index| *index != 0)
+        self.states
+            .values()
+            .map(|made| made.ifindex)
+            .filter(|index| *index != 0)
     }
 }
 
@@ -82,7 +85,7 @@ impl Devices {
 pub(crate) struct DeviceSetup<'a> {
     pub(crate) devices: &'a mut Devices,
     pub(crate) node: NodeId,
-    pub(crate) local: Local,
+    pub(crate) local: LocalVtep,
     pub(crate) netlink: &'a Netlink,
     pub(crate) stubs: &'a mut Stubs,
     pub(crate) state: &'a mut MapState,
@@ -93,15 +96,15 @@ pub(crate) struct DeviceSetup<'a> {
 impl DeviceSetup<'_> {
     /// Creates or repairs the needed devices, and removes the others unless an upgrade is pending. A device that failed
     /// earlier is retried only if `again` is set.
-    pub(crate) async fn keep_devices(&mut self, again: bool) -> Result<(), Error> {
+    pub(crate) async fn reconcile(&mut self, again: bool) -> Result<(), Error> {
         for encapsulation in [Encapsulation::Vxlan, Encapsulation::Geneve] {
-            let known = self.devices.made.get(word(encapsulation));
+            let known = self.devices.states.get(kind_name(encapsulation));
             match self.port_of(encapsulation) {
                 None if self.upgrading => {}
                 None if known.is_some() || again => self.remove_device(encapsulation).await?,
                 None => {}
                 Some(_) if !again && known.is_some_and(|made| made.ifindex == 0) => {}
-                Some(port) => self.keep_device(encapsulation, port).await,
+                Some(port) => self.reconcile_device(encapsulation, port).await,
             }
         }
         let (vxlan_device, geneve_device) = (
@@ -113,7 +116,7 @@ impl DeviceSetup<'_> {
         };
         // If no domain uses Geneve, its port also counts as shared with other software.
         let shared = |it, flag| {
-            if self.devices.made.get(word(it)).is_none_or(|made| made.shared) {
+            if self.devices.states.get(kind_name(it)).is_none_or(|made| made.shared) {
                 flag
             } else {
                 0
@@ -131,13 +134,13 @@ impl DeviceSetup<'_> {
     }
 
     /// Call it on every tick. It periodically rechecks the devices and retries the missing ones.
-    pub(crate) async fn look_at_devices(&mut self) -> Result<(), Error> {
-        self.devices.rest = self.devices.rest.saturating_sub(1);
-        if self.devices.rest > 0 {
+    pub(crate) async fn poll(&mut self) -> Result<(), Error> {
+        self.devices.ticks_left = self.devices.ticks_left.saturating_sub(1);
+        if self.devices.ticks_left > 0 {
             return Ok(());
         }
-        self.devices.rest = REST;
-        self.keep_devices(true).await
+        self.devices.ticks_left = RETRY_TICKS;
+        self.reconcile(true).await
     }
 
     /// The UDP port of an encapsulation that is in use.
@@ -153,14 +156,14 @@ impl DeviceSetup<'_> {
         }
     }
 
-    async fn keep_device(&mut self, encapsulation: Encapsulation, port: u16) {
+    async fn reconcile_device(&mut self, encapsulation: Encapsulation, port: u16) {
         let name = name(self.node, encapsulation);
         let tunnel = Tunnel {
             encapsulation,
             port,
             external: true,
         };
-        let ready = self.ready_device(&name, tunnel).await;
+        let ready = self.set_up_device(&name, tunnel).await;
         let shared = ready
             .as_ref()
             .is_err_and(|it| matches!(it.errno(), Some(nix::libc::EADDRINUSE | nix::libc::EEXIST)));
@@ -169,29 +172,29 @@ impl DeviceSetup<'_> {
             Err(error) => (0, Some(problem(&error, &name, tunnel))),
         };
         let device = Device {
-            encapsulation: word(encapsulation),
+            encapsulation: kind_name(encapsulation),
             name,
             port,
             problem,
         };
-        let made = Made {
+        let made = DeviceState {
             device,
             ifindex,
             shared,
         };
-        if self.devices.made.get(word(encapsulation)) != Some(&made) {
+        if self.devices.states.get(kind_name(encapsulation)) != Some(&made) {
             let (name, problem) = (&made.device.name, &made.device.problem);
             match problem {
                 None => info!(name, port, "the tunnel device is up"),
                 Some(problem) => warn!(name, port, problem, "no tunnel device"),
             }
-            self.devices.made.insert(word(encapsulation), made);
+            self.devices.states.insert(kind_name(encapsulation), made);
         }
     }
 
     /// Creates or reuses a device and returns its index. Like a workload's interface, it is set up only after the stubs
     /// are attached.
-    async fn ready_device(&mut self, name: &str, tunnel: Tunnel) -> Result<u32, Error> {
+    async fn set_up_device(&mut self, name: &str, tunnel: Tunnel) -> Result<u32, Error> {
         let alias = alias(self.node, tunnel.encapsulation);
         // Query the kernel, because the cached links may predate the device.
         let link = match self.netlink.link_named(name).await? {
@@ -199,9 +202,9 @@ impl DeviceSetup<'_> {
             Some(link) if link.alias == alias && self.upgrading => return Err(Error::InUse(link.name)),
             Some(link) if link.alias == alias => {
                 self.netlink.delete(&link).await?;
-                self.make_device(name, tunnel).await?
+                self.create_device(name, tunnel).await?
             }
-            _ => self.make_device(name, tunnel).await?,
+            _ => self.create_device(name, tunnel).await?,
         };
         if link.alias != alias {
             self.netlink.set_alias(&link, &alias).await?;
@@ -212,7 +215,7 @@ impl DeviceSetup<'_> {
             }
         }
         if !link.no_arp || !link.up {
-            self.netlink.quiet(&link, link.mtu).await?;
+            self.netlink.disable_host_stack(&link, link.mtu).await?;
         }
         if !link.up {
             self.netlink.up(&link).await?;
@@ -220,14 +223,14 @@ impl DeviceSetup<'_> {
         Ok(link.ifindex)
     }
 
-    async fn make_device(&self, name: &str, tunnel: Tunnel) -> Result<Link, Error> {
+    async fn create_device(&self, name: &str, tunnel: Tunnel) -> Result<Link, Error> {
         create(self.netlink, self.node, name, tunnel).await?;
         let made = self.netlink.link_named(name).await?;
         made.ok_or(Error::Part("tunnel device"))
     }
 
     async fn remove_device(&mut self, encapsulation: Encapsulation) -> Result<(), Error> {
-        self.devices.made.remove(word(encapsulation));
+        self.devices.states.remove(kind_name(encapsulation));
         let found = self.netlink.link_named(&name(self.node, encapsulation)).await?;
         match found.filter(|link| link.alias == alias(self.node, encapsulation)) {
             Some(link) => self.netlink.delete(&link).await,
@@ -273,7 +276,7 @@ pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: 
 
 /// Explains why a device is unavailable, and suggests a remedy.
 fn problem(error: &Error, name: &str, tunnel: Tunnel) -> String {
-    let (word, port) = (word(tunnel.encapsulation), tunnel.port);
+    let (word, port) = (kind_name(tunnel.encapsulation), tunnel.port);
     let loses = "until then tunnelled TCP is not aggregated, and GSO packets of workloads' own tunnels are dropped";
     match error.errno() {
         Some(nix::libc::EADDRINUSE) => {
@@ -283,11 +286,11 @@ fn problem(error: &Error, name: &str, tunnel: Tunnel) -> String {
             "another {word} device has UDP port {port}, or an interface is named {name}: see `ip -d link`; {loses}"
         ),
         Some(nix::libc::EOPNOTSUPP) => format!("this kernel has no {word} devices: load the module {word}; {loses}"),
-        _ => format!("{}; {loses}", error.words()),
+        _ => format!("{}; {loses}", error.with_causes()),
     }
 }
 
-fn word(encapsulation: Encapsulation) -> &'static str {
+fn kind_name(encapsulation: Encapsulation) -> &'static str {
     match encapsulation {
         Encapsulation::Vxlan => "vxlan",
         Encapsulation::Geneve => "geneve",
@@ -307,7 +310,7 @@ fn name(node: NodeId, encapsulation: Encapsulation) -> String {
 
 /// The device's alias, which identifies the owner to operators and to later runs.
 fn alias(node: NodeId, encapsulation: Encapsulation) -> String {
-    format!("{ALIAS} {node} device {}", word(encapsulation))
+    format!("{ALIAS} {node} device {}", kind_name(encapsulation))
 }
 
 #[cfg(test)]

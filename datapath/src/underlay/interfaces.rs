@@ -8,8 +8,8 @@ use datapath_common::Peer;
 use super::device::Devices;
 use super::uplink::Uplinks;
 use crate::error::Error;
-use crate::lower::Local;
-use crate::sys::netlink::{Kind, Link, Netlink, Owned};
+use crate::lower::LocalVtep;
+use crate::sys::netlink::{InterfaceAddress, Kind, Link, Netlink};
 
 /// The underlay as it was last seen.
 #[derive(Debug)]
@@ -17,10 +17,10 @@ pub(crate) struct Underlay {
     pub(crate) interfaces: BTreeSet<u32>,
     /// The interfaces on which each tunnel may arrive.
     pub(crate) uplinks: Uplinks,
-    pub(crate) carried: Carried,
+    pub(crate) mtu: MtuResult,
     pub(crate) devices: Devices,
     /// The installed tunnels match the kernel's routes.
-    pub(crate) follows: bool,
+    pub(crate) routes_in_sync: bool,
 }
 
 impl Default for Underlay {
@@ -28,22 +28,22 @@ impl Default for Underlay {
         Self {
             interfaces: BTreeSet::new(),
             uplinks: Uplinks::new(),
-            carried: Ok(UnderlayMtu::Nowhere),
+            mtu: Ok(UnderlayMtu::Nowhere),
             devices: Devices::default(),
-            follows: false,
+            routes_in_sync: false,
         }
     }
 }
 
 /// The underlay interfaces: those that have a tunnel address, and those that tunnels leave or may arrive on.
 pub(crate) fn interfaces(
-    local: &Local,
+    local: &LocalVtep,
     links: &BTreeMap<u32, Link>,
-    addresses: &[Owned],
+    addresses: &[InterfaceAddress],
     peers: &BTreeMap<u32, Peer>,
     uplinks: &Uplinks,
 ) -> BTreeSet<u32> {
-    carrying(local, addresses)
+    with_tunnel_address(local, addresses)
         .chain(peers.values().map(|peer| peer.ifindex))
         .chain(uplinks.values().flatten().copied())
         .filter(|ifindex| links.get(ifindex).is_some_and(|link| link.kind != Kind::Loopback))
@@ -63,46 +63,46 @@ pub enum UnderlayMtu {
 }
 
 /// The underlay MTU, or the tunnel address that is missing from all interfaces.
-pub(crate) type Carried = Result<UnderlayMtu, IpAddr>;
+pub(crate) type MtuResult = Result<UnderlayMtu, IpAddr>;
 
 impl Netlink {
     /// Determines the underlay MTU. The loopback interface is ignored.
-    pub(crate) async fn carried(
+    pub(crate) async fn underlay_mtu(
         &self,
-        local: &Local,
+        local: &LocalVtep,
         links: &BTreeMap<u32, Link>,
-        addresses: &[Owned],
+        addresses: &[InterfaceAddress],
         uplinks: &Uplinks,
-    ) -> Result<Carried, Error> {
+    ) -> Result<MtuResult, Error> {
         let carries = |ip: &IpAddr| addresses.iter().any(|owned| owned.ip == *ip);
         if let Some(missing) = local.addresses().find(|ip| !carries(ip)) {
             return Ok(Err(missing));
         }
-        if let Some(known) = smallest(links, uplinks.values().flatten().copied()) {
+        if let Some(known) = min_mtu(links, uplinks.values().flatten().copied()) {
             return Ok(Ok(UnderlayMtu::Known(known)));
         }
-        if let Some(guessed) = smallest(links, carrying(local, addresses)) {
+        if let Some(guessed) = min_mtu(links, with_tunnel_address(local, addresses)) {
             return Ok(Ok(UnderlayMtu::Guessed(guessed)));
         }
         let mut defaults = BTreeSet::new();
         for ip in local.addresses() {
-            defaults.extend(self.way((ip, elsewhere(ip)), links).await?.uplinks);
+            defaults.extend(self.peer_route((ip, documentation_address(ip)), links).await?.uplinks);
         }
         Ok(Ok(
-            smallest(links, defaults).map_or(UnderlayMtu::Nowhere, UnderlayMtu::Guessed)
+            min_mtu(links, defaults).map_or(UnderlayMtu::Nowhere, UnderlayMtu::Guessed)
         ))
     }
 }
 
 /// The interfaces that have a local tunnel address.
-fn carrying(local: &Local, addresses: &[Owned]) -> impl Iterator<Item = u32> {
+fn with_tunnel_address(local: &LocalVtep, addresses: &[InterfaceAddress]) -> impl Iterator<Item = u32> {
     let ours = addresses
         .iter()
         .filter(|owned| local.addresses().any(|ip| ip == owned.ip));
     ours.map(|owned| owned.ifindex)
 }
 
-fn smallest(links: &BTreeMap<u32, Link>, interfaces: impl IntoIterator<Item = u32>) -> Option<u32> {
+fn min_mtu(links: &BTreeMap<u32, Link>, interfaces: impl IntoIterator<Item = u32>) -> Option<u32> {
     let links = interfaces.into_iter().filter_map(|ifindex| links.get(&ifindex));
     links
         .filter(|link| link.kind != Kind::Loopback)
@@ -111,7 +111,7 @@ fn smallest(links: &BTreeMap<u32, Link>, interfaces: impl IntoIterator<Item = u3
 }
 
 /// A documentation address (RFC 5737, RFC 9637), which only the default route should match.
-fn elsewhere(local: IpAddr) -> IpAddr {
+fn documentation_address(local: IpAddr) -> IpAddr {
     match local {
         IpAddr::V4(_) => Ipv4Addr::new(203, 0, 113, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1).into(),
@@ -142,7 +142,7 @@ mod tests {
             link(5, Kind::Other),
         ]
         .into();
-        let owned = |ifindex, ip: [u8; 4]| Owned {
+        let owned = |ifindex, ip: [u8; 4]| InterfaceAddress {
             tentative: false,
             deprecated: false,
             ifindex,
@@ -166,7 +166,7 @@ mod tests {
             next_hop_mac: [0; 6],
         };
         let peers = [(1, peer(3)), (2, peer(0))].into();
-        let local = Local {
+        let local = LocalVtep {
             ipv4: Some([192, 0, 2, 1].into()),
             ipv6: None,
             port: 4789,

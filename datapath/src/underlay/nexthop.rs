@@ -37,7 +37,7 @@ pub(crate) async fn route_peers(
     let mut peers = BTreeMap::new();
     let mut uplinks = Uplinks::new();
     for (number, ends) in tunnels {
-        let way = netlink.way(*ends, links).await?;
+        let way = netlink.peer_route(*ends, links).await?;
         let peer = peer(*ends, way.route, links, &neighbours);
         keep_resolved(netlink, &peer, links, &neighbours).await;
         peers.insert(*number, peer);
@@ -113,7 +113,7 @@ async fn keep_resolved(netlink: &Netlink, peer: &Peer, links: &BTreeMap<u32, Lin
     let next_hop = ip(peer.next_hop);
     let known = neighbours
         .get(&(peer.ifindex, next_hop))
-        .is_some_and(|neighbour| neighbour.ours || neighbour.fixed);
+        .is_some_and(|neighbour| neighbour.ours || neighbour.is_static);
     let resolvable = links.get(&peer.ifindex).is_some_and(|link| !link.no_arp);
     if known || !resolvable {
         return;
@@ -202,7 +202,7 @@ mod tests {
             Neighbour {
                 mac: Some(THEIRS),
                 ours: false,
-                fixed: false,
+                is_static: false,
             },
         )]
         .into()

@@ -19,7 +19,7 @@ pub(crate) type Uplinks = BTreeMap<u32, BTreeSet<u32>>;
 
 /// The routing to one peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Way {
+pub(crate) struct PeerRoute {
     /// The route that outgoing packets take; `None` if there is none.
     pub(crate) route: Option<Route>,
     /// The interfaces on which incoming packets may arrive.
@@ -28,15 +28,15 @@ pub(crate) struct Way {
 
 impl Netlink {
     /// Looks up the route and the uplinks of a tunnel.
-    pub(crate) async fn way(&self, ends: Ends, links: &BTreeMap<u32, Link>) -> Result<Way, Error> {
+    pub(crate) async fn peer_route(&self, ends: Ends, links: &BTreeMap<u32, Link>) -> Result<PeerRoute, Error> {
         let Some(route) = self.route(ends.0, ends.1).await? else {
-            return Ok(Way::default());
+            return Ok(PeerRoute::default());
         };
         let hops = self.next_hops(ends).await?;
         let mut uplinks: BTreeSet<u32> = hops.iter().map(|hop| hop.ifindex).collect();
         let route = choose(route, &hops, links, ends.1);
         uplinks.insert(route.ifindex);
-        Ok(Way {
+        Ok(PeerRoute {
             route: Some(route),
             uplinks,
         })

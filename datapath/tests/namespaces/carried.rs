@@ -17,7 +17,7 @@ const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 0x1234);
 
 /// Programs two hosts, with one workload each, as members of one network. `flood` enables unknown unicast flooding.
-fn acquaint(hosts: [&Host; 2], [web, far]: [&Namespace; 2], flood: bool) {
+fn program_network(hosts: [&Host; 2], [web, far]: [&Namespace; 2], flood: bool) {
     let [a, b] = hosts;
     let workloads = [
         &Workload::in_namespace("web", 1, a, web),
@@ -33,17 +33,17 @@ fn acquaint(hosts: [&Host; 2], [web, far]: [&Namespace; 2], flood: bool) {
 }
 
 /// Two hosts with one workload each, in a network without unknown unicast flooding.
-fn acquainted(v6: bool) -> (Host, Host, Namespace, Namespace) {
+fn connected_hosts(v6: bool) -> (Host, Host, Namespace, Namespace) {
     let (a, b) = two_hosts(!v6, v6);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
-    acquaint([&a, &b], [&web, &far], false);
+    program_network([&a, &b], [&web, &far], false);
     eventually("web reaches far", || web.pings("10.0.0.3", 56));
     web.must("ip route add 224.0.0.0/4 dev eth0");
     (a, b, web, far)
 }
 
 /// Opens a packet socket for `ETHER_TYPE` frames in the namespace.
-fn frames(namespace: &Namespace) -> OwnedFd {
+fn packet_socket(namespace: &Namespace) -> OwnedFd {
     let opened = namespace.thread(async || {
         // SAFETY: no pointers.
         let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, i32::from(ETHER_TYPE.to_be())) };
@@ -71,7 +71,7 @@ fn frames(namespace: &Namespace) -> OwnedFd {
 }
 
 fn send_frame(from: &Namespace, frame: &[u8]) {
-    let socket = frames(from);
+    let socket = packet_socket(from);
     let index = from.thread(async || nix::net::if_::if_nametoindex("eth0").expect("exists"));
     // SAFETY: integers only, for which zero is valid.
     let mut to: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
@@ -100,10 +100,10 @@ fn receive_frame(socket: &OwnedFd, hosts: [&Host; 2]) -> Vec<u8> {
     buffer
 }
 
-fn across(v6: bool) {
-    let (a, b, web, far) = acquainted(v6);
+fn check_frames_cross_hosts(v6: bool) {
+    let (a, b, web, far) = connected_hosts(v6);
     let (ours, theirs) = ([2, 0, 0, 0, 100, 1], [2, 0, 0, 0, 100, 3]);
-    let socket = frames(&far);
+    let socket = packet_socket(&far);
     for (destination, size) in [
         (theirs, 46),
         (theirs, 1400),
@@ -170,7 +170,7 @@ fn unknown_unicast_is_delivered_only_with_flooding() {
     if !privileged("unknown_unicast_is_delivered_only_with_flooding") {
         return;
     }
-    let (a, b, web, far) = acquainted(false);
+    let (a, b, web, far) = connected_hosts(false);
     far.must("ip link add link eth0 name behind0 address 02:00:00:00:77:77 type macvlan mode bridge");
     far.must("ip addr add 10.0.0.77/32 dev behind0");
     far.must("ip link set behind0 up");
@@ -184,7 +184,7 @@ fn unknown_unicast_is_delivered_only_with_flooding() {
 
     send(b"not flooded");
     eventually("the datagram is dropped", || dropped(&a, "unknown_destination") > 0);
-    acquaint([&a, &b], [&web, &far], true);
+    program_network([&a, &b], [&web, &far], true);
     send(b"flooded");
     let mut buffer = [0; 20];
     let length = behind
@@ -196,13 +196,13 @@ fn unknown_unicast_is_delivered_only_with_flooding() {
 #[test]
 fn multicast_and_non_ip_frames_cross_hosts_over_ipv4() {
     if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv4") {
-        across(false);
+        check_frames_cross_hosts(false);
     }
 }
 
 #[test]
 fn multicast_and_non_ip_frames_cross_hosts_over_ipv6() {
     if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv6") {
-        across(true);
+        check_frames_cross_hosts(true);
     }
 }

@@ -39,7 +39,7 @@ impl Drop for Object {
     }
 }
 
-/// Loads a function into the domain `red`. Returns its position in the chain, or the error message.
+/// Loads a function into the domain `red_domain`. Returns its position in the chain, or the error message.
 pub(crate) fn load(host: &Host, name: &'static str, hook: FunctionHook, object: &Object) -> Result<u32, String> {
     let path = object.0.clone();
     host.with(move |datapath| {
@@ -70,7 +70,7 @@ fn names(host: &Host) -> Vec<String> {
 }
 
 /// Two hosts with a workload each.
-pub(crate) fn red() -> (Host, Host, Namespace, Namespace) {
+pub(crate) fn red_domain() -> (Host, Host, Namespace, Namespace) {
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -126,7 +126,7 @@ impl Stream {
     }
 
     /// Waits until 20 more datagrams have arrived.
-    fn goes_on(&self) {
+    fn wait_for_progress(&self) {
         let before = self.sent.load(Ordering::Relaxed);
         eventually("datagrams pass", || self.sent.load(Ordering::Relaxed) > before + 20);
     }
@@ -143,25 +143,25 @@ fn functions_are_swapped_and_removed_without_packet_loss() {
     if !privileged("functions_are_swapped_and_removed_without_packet_loss") {
         return;
     }
-    let (a, b, web, db) = red();
+    let (a, b, web, db) = red_domain();
     let objects = ["pass", "pass.o", "count", "count.o"].map(Object::new);
     let stream = Stream::start(&web, &db, "10.0.0.2");
     for host in [&a, &b] {
         for hook in [FunctionHook::Packet, FunctionHook::Flow] {
             for (position, name) in (0..).zip(["one", "two", "three"]) {
                 assert_eq!(load(host, name, hook, &objects[0]), Ok(position));
-                stream.goes_on();
+                stream.wait_for_progress();
             }
             for round in 0..20 {
                 let object = &objects[round % objects.len()];
                 assert_eq!(load(host, "two", hook, object), Ok(1), "a swap keeps the position");
             }
-            stream.goes_on();
+            stream.wait_for_progress();
             assert_eq!(names(host), ["one", "two", "three"]);
             for (gone, left) in [("one", &["two", "three"][..]), ("three", &["two"]), ("two", &[])] {
                 remove(host, gone).expect("exists");
                 assert_eq!(names(host), left);
-                stream.goes_on();
+                stream.wait_for_progress();
             }
         }
     }
@@ -176,7 +176,7 @@ fn functions_survive_restart_and_domain_removal_but_not_purge() {
     if !privileged("functions_survive_restart_and_domain_removal_but_not_purge") {
         return;
     }
-    let (mut a, b, web, db) = red();
+    let (mut a, b, web, db) = red_domain();
     let (pass, drop) = (Object::new("pass.o"), Object::new("drop"));
     load(&a, "first", FunctionHook::Flow, &pass).expect("valid function");
     load(&a, "second", FunctionHook::Packet, &drop).expect("valid function");
@@ -220,7 +220,7 @@ fn functions_do_not_bypass_policy() {
     if !privileged("functions_do_not_bypass_policy") {
         return;
     }
-    let (a, b, web, db) = red();
+    let (a, b, web, db) = red_domain();
     let pass = Object::new("pass");
     for host in [&a, &b] {
         load(host, "all", FunctionHook::Flow, &pass).expect("valid function");
@@ -243,7 +243,7 @@ fn invalid_functions_are_rejected_with_a_reason() {
     if !privileged("invalid_functions_are_rejected_with_a_reason") {
         return;
     }
-    let (a, _b, web, _db) = red();
+    let (a, _b, web, _db) = red_domain();
     let (_, pass) = FUNCTIONS
         .iter()
         .find(|(name, _)| *name == "pass.o")
@@ -305,7 +305,7 @@ fn loader_survives_corrupt_object_files() {
     if !privileged("loader_survives_corrupt_object_files") {
         return;
     }
-    let (a, _b, web, _db) = red();
+    let (a, _b, web, _db) = red_domain();
     for name in ["count", "count.o"] {
         let (_, whole) = FUNCTIONS.iter().find(|(known, _)| *known == name).expect("a function");
         let mut state = 0x2545_f491_4f6c_dd1d_u64;

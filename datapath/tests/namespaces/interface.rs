@@ -8,7 +8,7 @@ use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
 /// The reason why a port is waiting. Panics if it is programmed.
-fn waits(state: &PortState) -> &str {
+fn waiting_reason(state: &PortState) -> &str {
     match state {
         PortState::Waiting(words) => words,
         PortState::Programmed { .. } => panic!("{state:?}"),
@@ -111,7 +111,7 @@ fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
         ("file", "not a network namespace"),
         ("conflict", "already has an interface lo"),
     ] {
-        assert!(waits(state(name)).contains(words), "{name}: {:?}", state(name));
+        assert!(waiting_reason(state(name)).contains(words), "{name}: {:?}", state(name));
     }
     for name in ["web", "tap-1"] {
         assert!(
@@ -168,7 +168,7 @@ fn waiting_port_attaches_when_interface_appears() {
     let (a, b) = two_hosts(true, false);
     let workloads = [&Workload::on_interface("vm", 1, &a, "tap0")];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
-    assert!(waits(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
+    assert!(waiting_reason(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
     let before = a.changes();
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     eventually("the new interface is reported", || a.changes() > before);
@@ -178,7 +178,7 @@ fn waiting_port_attaches_when_interface_appears() {
     let before = a.changes();
     a.namespace.must("ip link del tap0");
     eventually("the deletion is reported", || a.changes() > before);
-    assert!(waits(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
+    assert!(waiting_reason(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
     let before = a.changes();
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     eventually("the recreation is reported", || a.changes() > before);
@@ -201,7 +201,7 @@ fn waiting_port_attaches_when_namespace_appears() {
     ];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
     drop(web);
-    assert!(waits(&a.apply(&wanted).ports[&label("web")]).contains("there is no network namespace"));
+    assert!(waiting_reason(&a.apply(&wanted).ports[&label("web")]).contains("there is no network namespace"));
     let before = a.changes();
     let web = Namespace::named(name);
     eventually("the new namespace is reported", || a.changes() > before);
@@ -233,7 +233,7 @@ fn detached_tap_is_left_down_and_free_for_another_domain() {
     let vm = [&Workload::on_interface("vm", 1, &a, "tap0")];
     a.program(&domain("red", 100, &vm, &a, &[&b]));
     let blue = domain("blue", 200, &vm, &a, &[&b]);
-    assert!(waits(&a.apply(&blue).ports[&label("vm")]).contains("already attached as red/vm"));
+    assert!(waiting_reason(&a.apply(&blue).ports[&label("vm")]).contains("already attached as red/vm"));
 
     let before = a.changes();
     a.remove("red");

@@ -33,7 +33,7 @@ fn detached_stubs_are_reattached() {
     for stripped in [interface, "up0"] {
         let before = a.programs(stripped);
         assert!(!before.is_empty());
-        a.strip(stripped);
+        a.detach_stubs(stripped);
         eventually("the stubs are back", || {
             a.status().hooks.iter().any(|hook| hook.interface == stripped) && a.programs(stripped) == before
         });
@@ -56,7 +56,7 @@ fn deleted_map_entry_is_detected_and_repaired() {
     a.program(&wanted);
     assert!(web.pings("10.0.0.2", 56));
     assert_eq!(a.verify(), Vec::<&str>::new());
-    let map = MapData::from_pin(a.pins().join(a.tables()).join("SEGMENTS")).and_then(Map::from_map_data);
+    let map = MapData::from_pin(a.pins().join(a.maps_folder()).join("SEGMENTS")).and_then(Map::from_map_data);
     let map = map.expect("pinned map");
     let mut segments = HashMap::<MapData, u32, datapath_common::Segment>::try_from(map).expect("segments");
     segments.remove(&100).expect("exists");
@@ -84,7 +84,7 @@ fn stubs_stop_using_maps_whose_pins_were_removed() {
     a.program(&wanted);
     assert!(web.pings("10.0.0.2", 56));
     a.kill();
-    std::fs::remove_dir_all(a.pins().join(a.tables())).expect("pins can be removed");
+    std::fs::remove_dir_all(a.pins().join(a.maps_folder())).expect("pins can be removed");
 
     a.open();
     let mut without = wanted.clone();
@@ -384,7 +384,7 @@ fn two_nodes_coexist_in_one_namespace() {
     a.program(&domain("red", 100, &workloads, &a, &[&b]));
     b.program(&domain("red", 100, &workloads, &b, &[&a]));
     a.namespace.must("ip addr add 192.0.2.9/24 dev up0");
-    let mut second = Host::beside(&a.namespace.name, membership::id::NodeId::of_key(&[9; 32]), 9);
+    let mut second = Host::in_existing_namespace(&a.namespace.name, membership::id::NodeId::of_key(&[9; 32]), 9);
     second.open();
     second.program(&domain("blue", 200, &[], &second, &[&b]));
     assert_eq!(a.programs("up0").len(), 2);

@@ -34,10 +34,10 @@ fn child_process_applies_in_a_loop() {
     let mut word = || words.next().expect("an argument");
     let mut host = |number| {
         let (namespace, node) = (word(), word());
-        Host::beside(namespace, node.parse::<NodeId>().expect("a node id"), number)
+        Host::in_existing_namespace(namespace, node.parse::<NodeId>().expect("a node id"), number)
     };
     let (mut a, b) = (host(1), host(2));
-    let namespaces = [word(), word(), word()].map(Namespace::of_another);
+    let namespaces = [word(), word(), word()].map(Namespace::borrowed);
     a.open();
     let [web, far, db] = &workloads(&a, &b, namespaces.each_ref());
     let [all, some] = [&[web, far, db][..], &[web, far]].map(|some| domain("red", 100, some, &a, &[&b]));

@@ -20,7 +20,7 @@ const VXLAN: u16 = 4789;
 const GENEVE: u16 = 6081;
 
 /// A request to the daemon thread.
-enum Order {
+enum Request {
     Apply(Box<Forwarding>, mpsc::Sender<Result<Applied, Error>>),
     Change(Box<Change>, mpsc::Sender<Result<Applied, Error>>),
     Remove(DomainName, mpsc::Sender<Result<(), Error>>),
@@ -45,7 +45,7 @@ pub(crate) struct Host {
     pub(crate) ipv6: Option<Ipv6Addr>,
     /// UDP port of VXLAN.
     pub(crate) port: u16,
-    daemon: Option<(tokio::sync::mpsc::UnboundedSender<Order>, JoinHandle<()>)>,
+    daemon: Option<(tokio::sync::mpsc::UnboundedSender<Request>, JoinHandle<()>)>,
 }
 
 impl Host {
@@ -69,9 +69,9 @@ impl Host {
     }
 
     /// Creates a host in an existing namespace: that of a parent process's host, or one shared with another node.
-    pub(crate) fn beside(namespace: &str, node: NodeId, number: u8) -> Self {
+    pub(crate) fn in_existing_namespace(namespace: &str, node: NodeId, number: u8) -> Self {
         Self {
-            namespace: Namespace::of_another(namespace),
+            namespace: Namespace::borrowed(namespace),
             node,
             ipv4: Some([192, 0, 2, number]),
             ipv6: None,
@@ -117,28 +117,28 @@ impl Host {
             loop {
                 let order = tokio::select! {
                     order = inbox.recv() => order,
-                    () = datapath.noticed() => {
-                        changes += usize::from(datapath.follow_up().await);
+                    () = datapath.events_pending() => {
+                        changes += usize::from(datapath.handle_events().await);
                         continue;
                     }
                 };
                 match order {
                     None => return,
-                    Some(Order::Apply(wanted, reply)) => drop(reply.send(datapath.apply(&wanted).await)),
-                    Some(Order::Change(change, reply)) => drop(reply.send(datapath.apply_change(&change).await)),
-                    Some(Order::Remove(domain, reply)) => drop(reply.send(datapath.remove(&domain).await)),
-                    Some(Order::Drops(reply)) => drop(reply.send(datapath.drops().expect("the counters"))),
-                    Some(Order::Status(reply)) => drop(reply.send(datapath.status())),
-                    Some(Order::Verify(reply)) => drop(reply.send(datapath.verify().expect("the tables"))),
-                    Some(Order::TakeOver(reply)) => drop(reply.send(datapath.take_over())),
-                    Some(Order::Audits(reply)) => drop(reply.send(datapath.audits().expect("the counters"))),
-                    Some(Order::Check(domain, endpoint, binding, reply)) => {
-                        let told = datapath.check(&domain, &endpoint, &binding).await;
-                        drop(reply.send(told.expect("check the binding")));
+                    Some(Request::Apply(wanted, reply)) => drop(reply.send(datapath.apply(&wanted).await)),
+                    Some(Request::Change(change, reply)) => drop(reply.send(datapath.apply_change(&change).await)),
+                    Some(Request::Remove(domain, reply)) => drop(reply.send(datapath.remove(&domain).await)),
+                    Some(Request::Drops(reply)) => drop(reply.send(datapath.drops().expect("the counters"))),
+                    Some(Request::Status(reply)) => drop(reply.send(datapath.status())),
+                    Some(Request::Verify(reply)) => drop(reply.send(datapath.verify().expect("the tables"))),
+                    Some(Request::TakeOver(reply)) => drop(reply.send(datapath.take_over())),
+                    Some(Request::Audits(reply)) => drop(reply.send(datapath.audits().expect("the counters"))),
+                    Some(Request::Check(domain, endpoint, binding, reply)) => {
+                        let problem = datapath.check(&domain, &endpoint, &binding).await;
+                        drop(reply.send(problem.expect("check the binding")));
                     }
-                    Some(Order::Domains(reply)) => drop(reply.send(datapath.domains())),
-                    Some(Order::Changes(reply)) => drop(reply.send(changes)),
-                    Some(Order::With(work)) => work(&mut datapath),
+                    Some(Request::Domains(reply)) => drop(reply.send(datapath.domains())),
+                    Some(Request::Changes(reply)) => drop(reply.send(changes)),
+                    Some(Request::With(work)) => work(&mut datapath),
                 }
             }
         });
@@ -149,7 +149,7 @@ impl Host {
         self.daemon = Some((orders, thread));
     }
 
-    fn ask<T>(&self, order: impl FnOnce(mpsc::Sender<T>) -> Order) -> T {
+    fn request<T>(&self, order: impl FnOnce(mpsc::Sender<T>) -> Request) -> T {
         let (reply, answer) = mpsc::channel();
         let (orders, _) = self.daemon.as_ref().expect("the datapath is open");
         assert!(orders.send(order(reply)).is_ok(), "the daemon ended");
@@ -158,8 +158,8 @@ impl Host {
 
     /// Runs `work` on the daemon thread.
     pub(crate) fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Datapath) -> T + Send + 'static) -> T {
-        let work = |reply: mpsc::Sender<T>| Order::With(Box::new(move |datapath| drop(reply.send(work(datapath)))));
-        self.ask(work)
+        let work = |reply: mpsc::Sender<T>| Request::With(Box::new(move |datapath| drop(reply.send(work(datapath)))));
+        self.request(work)
     }
 
     pub(crate) fn apply(&self, wanted: &Forwarding) -> Applied {
@@ -167,17 +167,17 @@ impl Host {
     }
 
     pub(crate) fn try_apply(&self, wanted: &Forwarding) -> Result<Applied, Error> {
-        self.ask(|reply| Order::Apply(Box::new(wanted.clone()), reply))
+        self.request(|reply| Request::Apply(Box::new(wanted.clone()), reply))
     }
 
     /// Like `apply`, but consumes the configuration instead of cloning it.
-    pub(crate) fn apply_once(&self, wanted: Forwarding) -> Applied {
-        let applied = self.ask(|reply| Order::Apply(Box::new(wanted), reply));
+    pub(crate) fn apply_owned(&self, wanted: Forwarding) -> Applied {
+        let applied = self.request(|reply| Request::Apply(Box::new(wanted), reply));
         applied.unwrap_or_else(|e| panic!("apply: {e}"))
     }
 
     pub(crate) fn change(&self, change: &Change) -> Applied {
-        let changed = self.ask(|reply| Order::Change(Box::new(change.clone()), reply));
+        let changed = self.request(|reply| Request::Change(Box::new(change.clone()), reply));
         changed.unwrap_or_else(|e| panic!("change: {e}"))
     }
 
@@ -191,41 +191,43 @@ impl Host {
     }
 
     pub(crate) fn remove(&self, domain: &str) {
-        self.ask(|reply| Order::Remove(label(domain), reply)).expect("remove");
+        self.request(|reply| Request::Remove(label(domain), reply))
+            .expect("remove");
     }
 
     pub(crate) fn drops(&self) -> Vec<DropCount> {
-        self.ask(Order::Drops)
+        self.request(Request::Drops)
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.ask(Order::Status)
+        self.request(Request::Status)
     }
 
     /// Returns the names of the maps that were modified externally.
     pub(crate) fn verify(&self) -> Vec<&'static str> {
-        self.ask(Order::Verify)
+        self.request(Request::Verify)
     }
 
     /// Performs the upgrade cutover. Call it after all domains are applied.
     pub(crate) fn take_over(&self) {
-        self.ask(Order::TakeOver).unwrap_or_else(|e| panic!("take over: {e}"));
+        self.request(Request::TakeOver)
+            .unwrap_or_else(|e| panic!("take over: {e}"));
     }
 
     pub(crate) fn audits(&self) -> Vec<AuditCount> {
-        self.ask(Order::Audits)
+        self.request(Request::Audits)
     }
 
     pub(crate) fn check(&self, domain: &str, endpoint: &str, binding: Binding) -> Option<String> {
-        self.ask(|reply| Order::Check(label(domain), label(endpoint), binding, reply))
+        self.request(|reply| Request::Check(label(domain), label(endpoint), binding, reply))
     }
 
     pub(crate) fn domains(&self) -> Vec<String> {
-        self.ask(Order::Domains).iter().map(ToString::to_string).collect()
+        self.request(Request::Domains).iter().map(ToString::to_string).collect()
     }
 
     pub(crate) fn changes(&self) -> usize {
-        self.ask(Order::Changes)
+        self.request(Request::Changes)
     }
 
     /// Stops the daemon as SIGKILL would, without cleaning up kernel state.
@@ -271,13 +273,13 @@ impl Host {
     }
 
     /// Detaches stubs without the daemon's knowledge: deletes the interface's clsact qdisc and all hook pins.
-    pub(crate) fn strip(&self, interface: &str) {
+    pub(crate) fn detach_stubs(&self, interface: &str) {
         self.namespace.run(&format!("tc qdisc del dev {interface} clsact"));
         std::fs::remove_dir_all(self.pins().join("hooks")).expect("pins can be removed");
     }
 
     /// The sorted names of the host's pin folders.
-    pub(crate) fn folders(&self) -> Vec<String> {
+    pub(crate) fn pin_folders(&self) -> Vec<String> {
         let folders = std::fs::read_dir(self.pins()).expect("pins");
         let mut names: Vec<_> = folders
             .map(|folder| folder.expect("a folder").file_name().to_string_lossy().into_owned())
@@ -287,14 +289,14 @@ impl Host {
     }
 
     /// The name of the versioned folder (`v…`) that holds the host's maps.
-    pub(crate) fn tables(&self) -> String {
-        let found = self.folders().into_iter().rfind(|name| name.starts_with('v'));
+    pub(crate) fn maps_folder(&self) -> String {
+        let found = self.pin_folders().into_iter().rfind(|name| name.starts_with('v'));
         found.expect("there are tables")
     }
 
     /// Renames the map folder to `v0`, as if a build with another map layout had left it.
-    pub(crate) fn to_another_build(&self) {
-        let tables = self.pins().join(self.tables());
+    pub(crate) fn simulate_other_build(&self) {
+        let tables = self.pins().join(self.maps_folder());
         std::fs::rename(tables, self.pins().join("v0")).expect("pins can be renamed");
     }
 

@@ -233,7 +233,7 @@ fn maps_with_wrong_layout_are_replaced() {
     let wanted = domain("red", 100, &all, &a, &[&b]);
     a.program(&wanted);
     a.kill();
-    let tables = a.tables();
+    let tables = a.maps_folder();
     let ports = a.pins().join(&tables).join("PORTS");
     std::fs::remove_file(&ports).expect("pins can be removed");
     HashMap::<_, u32, u32>::create(1, 0)
@@ -257,7 +257,7 @@ fn maps_with_wrong_layout_are_replaced() {
         );
     }
     assert_eq!(a.programs("up0"), ["stub_from_under"]);
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
+    assert_eq!(a.pin_folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn half_created_veths_are_removed_after_crash() {
     let whole = a.namespace.must(&format!("ip link show {name}"));
     assert!(whole.contains("alias "), "{whole}");
     a.namespace
-        .feeds("ip -batch -", &format!("link set {name} alias \"\"\n"));
+        .run_with_stdin("ip -batch -", &format!("link set {name} alias \"\"\n"));
     let nameless = a.namespace.must(&format!("ip link show {name}"));
     assert!(!nameless.contains("alias "), "{nameless}");
     a.kill();

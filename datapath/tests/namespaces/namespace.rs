@@ -68,7 +68,7 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 pub(crate) struct Namespace {
     pub(crate) name: String,
     /// Another owner deletes the namespace, so `drop` does not.
-    is_guest: bool,
+    is_borrowed: bool,
 }
 
 impl Namespace {
@@ -78,16 +78,19 @@ impl Namespace {
 
     /// Creates a namespace with a given name, e.g. to replace a deleted one.
     pub(crate) fn named(name: String) -> Self {
-        let namespace = Self { name, is_guest: false };
+        let namespace = Self {
+            name,
+            is_borrowed: false,
+        };
         must(&format!("ip netns add {}", namespace.name));
         namespace
     }
 
     /// Refers to an existing namespace without owning it.
-    pub(crate) fn of_another(name: &str) -> Self {
+    pub(crate) fn borrowed(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            is_guest: true,
+            is_borrowed: true,
         }
     }
 
@@ -106,7 +109,7 @@ impl Namespace {
     }
 
     /// Runs a command in the namespace with `input` on stdin, and asserts that it succeeds.
-    pub(crate) fn feeds(&self, line: &str, input: &str) {
+    pub(crate) fn run_with_stdin(&self, line: &str, input: &str) {
         let line = self.inside(line);
         let mut words = line.split_whitespace();
         let child = Command::new(words.next().expect("a program"))
@@ -129,12 +132,12 @@ impl Namespace {
     }
 
     /// The number of SYN retransmissions.
-    pub(crate) fn syns_sent_again(&self) -> u64 {
+    pub(crate) fn syn_retransmits(&self) -> u64 {
         self.counter("netstat", "TcpExt:", "TCPSynRetrans")
     }
 
     /// The number of TCP segment retransmissions.
-    pub(crate) fn segments_sent_again(&self) -> u64 {
+    pub(crate) fn tcp_retransmits(&self) -> u64 {
         self.counter("snmp", "Tcp:", "RetransSegs")
     }
 
@@ -171,7 +174,7 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if !self.is_guest {
+        if !self.is_borrowed {
             run(&format!("ip netns del {}", self.name));
         }
     }

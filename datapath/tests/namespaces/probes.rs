@@ -14,19 +14,19 @@ use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain};
 
 /// Runs a prober on a dedicated thread in a host's namespace until dropped.
-pub(crate) struct Probing {
+pub(crate) struct ProberThread {
     states: mpsc::Receiver<BTreeMap<NodeId, PathState>>,
     last: BTreeMap<NodeId, PathState>,
     _thread: JoinHandle<()>,
 }
 
-impl Probing {
+impl ProberThread {
     pub(crate) fn of(host: &Host, others: &[&Host]) -> Self {
-        Self::asking(host, others.iter().map(|other| (other.node, other.vtep())).collect())
+        Self::with_targets(host, others.iter().map(|other| (other.node, other.vtep())).collect())
     }
 
     /// Like `of`, but the probed hosts need not exist.
-    fn asking(host: &Host, wanted: BTreeMap<NodeId, Vtep>) -> Self {
+    fn with_targets(host: &Host, wanted: BTreeMap<NodeId, Vtep>) -> Self {
         let config = Config {
             bpffs: BPFFS.into(),
             node: host.node,
@@ -40,7 +40,7 @@ impl Probing {
         let (sender, states) = mpsc::channel();
         let thread = host.namespace.thread(async move || {
             let mut prober = Prober::open(&config).expect("the map is pinned");
-            prober.want(&wanted).expect("set the probe targets");
+            prober.set_hosts(&wanted).expect("set the probe targets");
             let mut ticks = tokio::time::interval(PROBE_INTERVAL);
             loop {
                 ticks.tick().await;
@@ -81,7 +81,7 @@ impl Probing {
 }
 
 /// Makes the hosts peers by applying a domain that has a workload on each.
-fn acquaint(a: &Host, b: &Host, web: &Namespace, far: &Namespace) {
+fn make_peers(a: &Host, b: &Host, web: &Namespace, far: &Namespace) {
     let workloads = [
         &Workload::in_namespace("web", 1, a, web),
         &Workload::in_namespace("far", 3, b, far),
@@ -90,11 +90,11 @@ fn acquaint(a: &Host, b: &Host, web: &Namespace, far: &Namespace) {
     b.program(&domain("red", 100, &workloads, b, &[a]));
 }
 
-fn a_path_is_up_while_there_is_one(ipv4: bool, ipv6: bool) {
+fn check_path_state(ipv4: bool, ipv6: bool) {
     let (a, mut b) = two_hosts(ipv4, ipv6);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
-    acquaint(&a, &b, &web, &far);
-    let mut probing = Probing::of(&a, &[&b]);
+    make_peers(&a, &b, &web, &far);
+    let mut probing = ProberThread::of(&a, &[&b]);
     let state = probing.until(&b, "RTT, loss and MTU are measured", |state| state.mtu.is_some());
     assert_eq!(
         (state.verdict, state.loss_percent, state.mtu),
@@ -133,14 +133,14 @@ fn a_path_is_up_while_there_is_one(ipv4: bool, ipv6: bool) {
 #[test]
 fn path_state_follows_link_state_over_ipv4() {
     if privileged("path_state_follows_link_state_over_ipv4") {
-        a_path_is_up_while_there_is_one(true, false);
+        check_path_state(true, false);
     }
 }
 
 #[test]
 fn path_state_follows_link_state_over_ipv6() {
     if privileged("path_state_follows_link_state_over_ipv6") {
-        a_path_is_up_while_there_is_one(false, true);
+        check_path_state(false, true);
     }
 }
 
@@ -151,10 +151,10 @@ fn probes_discover_path_mtu() {
     }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
-    acquaint(&a, &b, &web, &far);
+    make_peers(&a, &b, &web, &far);
     // A veth accepts 4 bytes above its MTU, the size of a VLAN tag.
     b.namespace.must("ip link set up0 mtu 1400");
-    let mut probing = Probing::of(&a, &[&b]);
+    let mut probing = ProberThread::of(&a, &[&b]);
     let state = probing.until(&b, "the path MTU is measured", |state| state.mtu.is_some());
     assert_eq!((state.loss_percent, state.mtu), (Some(0), Some(1404)));
 
@@ -170,10 +170,10 @@ fn probes_from_unknown_hosts_get_no_reply() {
         return;
     }
     let (a, b) = two_hosts(true, false);
-    let mut probing = Probing::of(&a, &[&b]);
+    let mut probing = ProberThread::of(&a, &[&b]);
     probing.until_verdict(&b, PathVerdict::Down);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
-    acquaint(&a, &b, &web, &far);
+    make_peers(&a, &b, &web, &far);
     probing.until_verdict(&b, PathVerdict::Up);
 }
 
@@ -193,7 +193,7 @@ fn path_with_flows_is_probed_every_round() {
     const ROUNDS: u64 = 30;
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
-    acquaint(&a, &b, &web, &far);
+    make_peers(&a, &b, &web, &far);
     // Add 4,000 unreachable hosts. Without priority for its flow, `b` would be probed only once in 16 rounds.
     let mut hosts: BTreeMap<NodeId, Vtep> = [(b.node, b.vtep())].into();
     for number in 0..4000_u16 {
@@ -208,7 +208,7 @@ fn path_with_flows_is_probed_every_round() {
         );
     }
     assert!(web.pings("10.0.0.3", 56), "a flow");
-    let mut probing = Probing::asking(&a, hosts);
+    let mut probing = ProberThread::with_targets(&a, hosts);
     probing.until_verdict(&b, PathVerdict::Up);
     let before = received(&b);
     for _ in 0..ROUNDS {

@@ -24,7 +24,7 @@ fn socket(namespace: &Namespace, address: Ipv4Addr, port: u16) -> UdpSocket {
 }
 
 /// Returns a UDP frame's source port and payload.
-fn question(frame: &[u8]) -> (u16, Vec<u8>) {
+fn parse_udp(frame: &[u8]) -> (u16, Vec<u8>) {
     let sliced = SlicedPacket::from_ethernet(frame).expect("a whole frame");
     let Some(TransportSlice::Udp(udp)) = sliced.transport else {
         panic!("no datagram: {frame:02x?}")
@@ -62,7 +62,7 @@ fn punt_rule_diverts_packets_until_its_owner_exits() {
             action: PUNT_TAKE,
         },
     );
-    punts.ask(key, rule).expect("not full");
+    punts.add_rule(key, rule).expect("not full");
     asks.send_to(b"who?", (theirs, DNS)).expect("send");
     let mut taken: Option<Punted> = None;
     eventually("the query is punted", || {
@@ -72,7 +72,7 @@ fn punt_rule_diverts_packets_until_its_owner_exits() {
     let taken = taken.expect("a punted packet");
     assert_eq!((taken.vni, taken.kind), (100, KIND));
     assert_eq!(taken.length as usize, taken.frame.len());
-    assert_eq!(question(&taken.frame), (from, b"who?".to_vec()));
+    assert_eq!(parse_udp(&taken.frame), (from, b"who?".to_vec()));
 
     let mut answer = Vec::new();
     PacketBuilder::ethernet2(workloads[1].mac(100), workloads[0].mac(100))

@@ -9,9 +9,9 @@ use crate::namespace::{Namespace, eventually, privileged};
 use crate::wanted::{Workload, domain, label};
 
 /// A QEMU process that owns a tap. Its VM is never started.
-struct Monitor(Child);
+struct Qemu(Child);
 
-impl Monitor {
+impl Qemu {
     fn start(host: &Host, tap: &str) -> Self {
         let netdev = format!("tap,id=net0,ifname={tap},script=no,downscript=no");
         let child = Command::new("nsenter")
@@ -42,7 +42,7 @@ impl Monitor {
     }
 }
 
-impl Drop for Monitor {
+impl Drop for Qemu {
     fn drop(&mut self) {
         self.end();
     }
@@ -66,7 +66,7 @@ fn tap_is_reattached_after_qemu_restart() {
     let mut before = Vec::new();
     for round in 0..3 {
         let changes = a.changes();
-        let monitor = Monitor::start(&a, "tap0");
+        let monitor = Qemu::start(&a, "tap0");
         eventually("the new tap is reported", || {
             a.changes() > changes && a.namespace.has_link("tap0")
         });

@@ -152,7 +152,7 @@ fn tcp_crosses_hosts_without_syn_retransmission() {
     stream.write_all(&vec![7; BYTES]).expect("send");
     drop(stream);
     assert_eq!(server.join().expect("the server"), BYTES);
-    assert_eq!(web.syns_sent_again(), 0);
+    assert_eq!(web.syn_retransmits(), 0);
 }
 
 #[test]

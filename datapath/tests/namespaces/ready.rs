@@ -14,12 +14,12 @@ const PAIRS: u32 = 150;
 
 /// Creates and deletes namespaces full of interfaces until dropped. This causes more link events than the kernel
 /// handles in one batch (100 in Linux 6.18), which delays the rest by up to a second.
-struct Bustle {
-    over: Arc<AtomicBool>,
+struct LinkChurn {
+    stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Bustle {
+impl LinkChurn {
     fn new() -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&over);
@@ -29,19 +29,19 @@ impl Bustle {
                 let pairs: String = (0..PAIRS)
                     .map(|n| format!("link add a{n} up type veth peer name b{n}\nlink set b{n} up\n"))
                     .collect();
-                one.feeds("ip -batch -", &pairs);
+                one.run_with_stdin("ip -batch -", &pairs);
             }
         });
         Self {
-            over,
+            stopped: over,
             thread: Some(thread),
         }
     }
 }
 
-impl Drop for Bustle {
+impl Drop for LinkChurn {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
         // A panicking thread has already printed its message.
         let _ = self.thread.take().map(JoinHandle::join);
     }
@@ -65,14 +65,14 @@ fn first_syn_after_attach_is_answered() {
     let (a, b) = two_hosts(true, false);
     let far = Namespace::new("far");
     let peer = Workload::in_namespace("far", 3, &b, &far);
-    let _bustle = Bustle::new();
+    let _bustle = LinkChurn::new();
     for round in 0..ROUNDS {
         let web = Namespace::new("web");
         let workloads = [&Workload::in_namespace("web", 1, &a, &web), &peer];
         b.program(&domain("red", 100, &workloads, &b, &[&a]));
         a.program(&domain("red", 100, &workloads, &a, &[&b]));
         connects(&web, &far, "10.0.0.3:80");
-        let again = [web.syns_sent_again(), web.segments_sent_again()];
+        let again = [web.syn_retransmits(), web.tcp_retransmits()];
         assert_eq!(again, [0, 0], "round {round}: {:?} {:?}", a.drops(), b.drops());
         a.program(&domain("red", 100, &workloads[1..], &a, &[&b]));
     }

@@ -15,7 +15,7 @@ const NEAR: u32 = 100;
 const FAR: u32 = 101;
 
 /// Maps an address of the first network to its counterpart in the second.
-fn moved(ip: IpAddr) -> IpAddr {
+fn in_second_network(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(v4) => {
             let [_, _, _, last] = v4.octets();
@@ -41,12 +41,12 @@ fn routed(near: &[&Workload], far: &[&Workload], host: &Host, others: &[&Host]) 
         port.addresses = port
             .addresses
             .into_iter()
-            .map(|(ip, length)| (moved(ip), length))
+            .map(|(ip, length)| (in_second_network(ip), length))
             .collect();
         wanted.ports.insert(endpoint, port);
     }
     for (key, mut station) in second.stations {
-        station.addresses = station.addresses.into_iter().map(moved).collect();
+        station.addresses = station.addresses.into_iter().map(in_second_network).collect();
         wanted.stations.insert(key, station);
     }
     add_router(&mut wanted);
@@ -274,12 +274,12 @@ fn binding_check_reports_problems_without_side_effects() {
         ("other", inside(&db, "eth0"), None),
     ];
     for (endpoint, binding, expected) in table {
-        let told = a.check("red", endpoint, binding.clone());
+        let problem = a.check("red", endpoint, binding.clone());
         match expected {
-            None => assert_eq!(told, None, "{endpoint} {binding:?}"),
+            None => assert_eq!(problem, None, "{endpoint} {binding:?}"),
             Some(words) => assert!(
-                told.as_ref().is_some_and(|told| told.contains(words)),
-                "{binding:?}: {told:?}"
+                problem.as_ref().is_some_and(|problem| problem.contains(words)),
+                "{binding:?}: {problem:?}"
             ),
         }
     }

@@ -40,7 +40,7 @@ fn station(number: u32) -> (Mac, FdbEntry) {
 }
 
 /// A domain with `stations` remote FDB entries spread over `HOSTS` hosts, and one local port.
-fn many(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
+fn domain_with_stations(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
     let mut wanted = domain("red", 100, &[&Workload::in_namespace("web", 1, a, web)], a, &[b]);
     for number in 0..HOSTS {
         let vtep = Vtep {
@@ -58,7 +58,7 @@ fn many(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
 }
 
 /// A change that adds or removes one FDB entry.
-fn one(wanted: &Forwarding, number: u32, comes: bool) -> Change {
+fn station_change(wanted: &Forwarding, number: u32, comes: bool) -> Change {
     let (mac, station) = station(number);
     Change {
         previous_rules: None,
@@ -72,7 +72,7 @@ fn one(wanted: &Forwarding, number: u32, comes: bool) -> Change {
 }
 
 /// A domain with `PORTS` local ports.
-fn crowded(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
+fn domain_with_ports(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding {
     let mut wanted = domain("blue", 200, &[], a, &[b]);
     for number in 0..PORTS {
         let [high, low] = (number + 1).to_be_bytes();
@@ -130,7 +130,7 @@ fn map_operations_are_batched() {
     }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
-    let wanted = many(FEWER_STATIONS, &a, &b, &web);
+    let wanted = domain_with_stations(FEWER_STATIONS, &a, &b, &web);
     let calls = tracepoint("syscalls/sys_enter_bpf");
     let calls = a.with(move |_| Counter::of_this_thread(calls));
     let mut last = calls.count();
@@ -167,21 +167,21 @@ fn many_endpoints_and_many_ports() {
     let few = domain("red", 100, &[&Workload::in_namespace("web", 1, &a, &web)], &a, &[&b]);
     a.program(&few);
     let before = resident();
-    let wanted = many(STATIONS, &a, &b, &web);
-    let ((), load) = timed(|| drop(a.apply_once(wanted)));
+    let wanted = domain_with_stations(STATIONS, &a, &b, &web);
+    let ((), load) = timed(|| drop(a.apply_owned(wanted)));
     let memory = resident().saturating_sub(before);
 
-    let mut wanted = many(STATIONS, &a, &b, &web);
+    let mut wanted = domain_with_stations(STATIONS, &a, &b, &web);
     let (again, whole) = timed(|| a.apply(&wanted).operations);
     wanted.stations.clear();
     let changes: Vec<_> = (0..CHANGES)
-        .map(|n| one(&wanted, STATIONS + n / 2, n % 2 == 0))
+        .map(|n| station_change(&wanted, STATIONS + n / 2, n % 2 == 0))
         .collect();
     let (operations, changed) = timed(|| changes.iter().map(|change| a.change(change).operations).sum::<usize>());
     assert!(operations >= changes.len(), "every change changes something");
 
     let namespaces: Vec<_> = (0..NAMESPACES).map(|_| Namespace::new("box")).collect();
-    let crowd = crowded(&a, &b, &namespaces);
+    let crowd = domain_with_ports(&a, &b, &namespaces);
     let (applied, attach) = timed(|| a.program(&crowd));
     assert_eq!(applied.ports.len(), usize::from(PORTS));
     let (ready, attached_again) = timed(|| a.program(&crowd).operations);

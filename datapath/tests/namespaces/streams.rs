@@ -9,14 +9,14 @@ use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{eventually, privileged};
 use crate::wanted::domain;
 
-/// The source and destination MAC address of test frames. `VNI` is their VXLAN header.
-const NOBODY: [u8; 6] = [0x02, 0xfa, 0xb0, 0, 0, 0];
-const VNI: [u8; 8] = [8, 0, 0, 0, 0xff, 0xff, 0xfe, 0];
+/// The source and destination MAC address of test frames. `VXLAN_HEADER` is their VXLAN header.
+const TEST_MAC: [u8; 6] = [0x02, 0xfa, 0xb0, 0, 0, 0];
+const VXLAN_HEADER: [u8; 8] = [8, 0, 0, 0, 0xff, 0xff, 0xfe, 0];
 /// Packets per test if the GSO packet stays unsegmented: that packet and eight single segments.
-const TEST: u64 = 9;
+const PACKETS_PER_TEST: u64 = 9;
 
 /// Two hosts that are peers, and the second one's tunnel address.
-fn acquainted(v6: bool) -> (Host, Host, IpAddr) {
+fn peered_hosts(v6: bool) -> (Host, Host, IpAddr) {
     let (a, b) = two_hosts(!v6, v6);
     a.apply(&domain("red", 100, &[], &a, &[&b]));
     b.apply(&domain("red", 100, &[], &b, &[&a]));
@@ -29,7 +29,7 @@ fn problems(host: &Host) -> Vec<String> {
 }
 
 /// Asserts that no test packet was counted as a drop.
-fn nothing_is_dropped(host: &Host) {
+fn assert_no_drops(host: &Host) {
     let drops = host.drops();
     let odd = |reason: &str| {
         ["device_", "probe_", "wrong_vtep"]
@@ -39,14 +39,14 @@ fn nothing_is_dropped(host: &Host) {
     assert!(!drops.iter().any(|line| odd(line.reason)), "{drops:?}");
 }
 
-fn whole_where_the_card_works(v6: bool) {
+fn check_gso_arrives_intact(v6: bool) {
     // Three setups: veth defaults, software segmentation before the NIC, and that plus GRO on the receiver.
     for (offloads, gro) in [
         ("", ""),
         ("tx-udp_tnl-segmentation off", ""),
         ("tso off gso off", "gro on"),
     ] {
-        let (a, b, remote) = acquainted(v6);
+        let (a, b, remote) = peered_hosts(v6);
         for (host, features) in [(&a, offloads), (&b, gro)] {
             if !features.is_empty() {
                 host.namespace.must(&format!("ethtool -K up0 {features}"));
@@ -57,30 +57,30 @@ fn whole_where_the_card_works(v6: bool) {
         });
         assert_eq!(problems(&a), Vec::<String>::new(), "{offloads}");
         eventually("the reverse test passes", || b.status().self_test.reached.len() == 1);
-        nothing_is_dropped(&a);
-        nothing_is_dropped(&b);
+        assert_no_drops(&a);
+        assert_no_drops(&b);
     }
 }
 
 #[test]
 fn gso_packets_arrive_intact_over_ipv4() {
     if privileged("gso_packets_arrive_intact_over_ipv4") {
-        whole_where_the_card_works(false);
+        check_gso_arrives_intact(false);
     }
 }
 
 #[test]
 fn gso_packets_arrive_intact_over_ipv6() {
     if privileged("gso_packets_arrive_intact_over_ipv6") {
-        whole_where_the_card_works(true);
+        check_gso_arrives_intact(true);
     }
 }
 
 /// Simulates a faulty NIC with an nftables rule on tunnelled GSO packets. The fault must be reported, and cleared after
 /// the fix.
-fn named_and_then_mended(v6: bool, harm: &str, what: &str) {
-    let (a, _b, remote) = acquainted(v6);
-    a.namespace.feeds(
+fn check_fault_is_reported_and_cleared(v6: bool, harm: &str, what: &str) {
+    let (a, _b, remote) = peered_hosts(v6);
+    a.namespace.run_with_stdin(
         "nft -f -",
         &format!(
             "add table inet broken
@@ -105,7 +105,7 @@ fn named_and_then_mended(v6: bool, harm: &str, what: &str) {
 #[test]
 fn nic_that_drops_gso_packets_is_reported() {
     if privileged("nic_that_drops_gso_packets_is_reported") {
-        named_and_then_mended(false, "drop", "0 of 8 segments arrived, while");
+        check_fault_is_reported_and_cleared(false, "drop", "0 of 8 segments arrived, while");
     }
 }
 
@@ -113,7 +113,7 @@ fn nic_that_drops_gso_packets_is_reported() {
 #[test]
 fn nic_that_corrupts_sequence_numbers_is_reported() {
     if privileged("nic_that_corrupts_sequence_numbers_is_reported") {
-        named_and_then_mended(true, "@th,592,32 set 77", "0 of 8 segments arrived, 1 were wrong");
+        check_fault_is_reported_and_cleared(true, "@th,592,32 set 77", "0 of 8 segments arrived, 1 were wrong");
     }
 }
 
@@ -142,7 +142,7 @@ fn peer_without_daemon_gives_no_test_result() {
     let before = received(&b, &of_b);
     a.apply(&domain("red", 100, &[], &a, &[&b]));
     eventually("a second test arrives, so the first was evaluated", || {
-        received(&b, &of_b) >= before + 2 * TEST
+        received(&b, &of_b) >= before + 2 * PACKETS_PER_TEST
     });
     let test = a.status().self_test;
     assert_eq!((test.problems.len(), test.reached.len()), (0, 0), "{test:?}");
@@ -151,7 +151,7 @@ fn peer_without_daemon_gives_no_test_result() {
     // A new device triggers an early retest, however long the peer's daemon took to start.
     a.namespace.must(&format!("ip link del {}", device(&a)));
     eventually("the peer answers", || a.status().self_test.reached == [remote]);
-    nothing_is_dropped(&b);
+    assert_no_drops(&b);
 }
 
 /// Sends frames on the probe VNI from one of a host's addresses.
@@ -160,7 +160,7 @@ fn send(from: &Host, address: [u8; 4], to: &Host, frames: Vec<Vec<u8>>) {
     let sent = from.namespace.thread(async move || {
         let socket = UdpSocket::bind((IpAddr::from(address), 0)).expect("bind");
         for frame in frames {
-            socket.send_to(&[&VNI[..], &frame].concat(), to).expect("send");
+            socket.send_to(&[&VXLAN_HEADER[..], &frame].concat(), to).expect("send");
         }
     });
     sent.join().expect("thread panicked");
@@ -171,19 +171,19 @@ fn test_packets_are_validated_and_rate_limited() {
     if !privileged("test_packets_are_validated_and_rate_limited") {
         return;
     }
-    let (a, b, remote) = acquainted(false);
+    let (a, b, remote) = peered_hosts(false);
     eventually("a test passed", || a.status().self_test.reached == [remote]);
     let (ours, theirs) = ([192, 0, 2, 1], [192, 0, 2, 2]);
     b.namespace.must("ip addr add 192.0.2.66/24 dev up0");
     let tcp = |source: [u8; 4]| {
-        let builder = PacketBuilder::ethernet2(NOBODY, NOBODY).ipv4(source, ours, 64);
+        let builder = PacketBuilder::ethernet2(TEST_MAC, TEST_MAC).ipv4(source, ours, 64);
         let mut frame = Vec::new();
         let written = builder.tcp(0x4650, 1, 0, 1000).write(&mut frame, &[7; 100]);
         written.expect("write to a Vec");
         frame
     };
     let udp = || {
-        let builder = PacketBuilder::ethernet2(NOBODY, NOBODY).ipv4(theirs, ours, 64);
+        let builder = PacketBuilder::ethernet2(TEST_MAC, TEST_MAC).ipv4(theirs, ours, 64);
         let mut frame = Vec::new();
         builder.udp(1, 2).write(&mut frame, &[7; 100]).expect("write to a Vec");
         frame

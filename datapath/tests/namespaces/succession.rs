@@ -10,7 +10,7 @@ use datapath_common::{Connection, ConnectionKey};
 use overlay::forwarding::{Action, Direction, Forwarding, Protocol};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 
-use crate::functions::{Object, functions, load, red, remove};
+use crate::functions::{Object, functions, load, red_domain, remove};
 use crate::lab::{Host, dropped, two_hosts};
 use crate::namespace::{DEADLINE, Namespace, eventually, must, privileged};
 use crate::wanted::{Workload, domain, rule};
@@ -78,7 +78,7 @@ fn old_build_resources_stay_until_cutover() {
     assert!(before.contains("dstport 4789"), "{before}");
 
     a.kill();
-    a.to_another_build();
+    a.simulate_other_build();
     // The new build also uses another UDP port, which takes effect once the old device is unused.
     a.port = 4790;
     a.open();
@@ -138,7 +138,7 @@ fn interrupted_cutover_is_repeated_without_losing_connections() {
     a.kill();
     std::fs::create_dir(&former).expect("a folder");
     std::fs::rename(&pin, former.join("HALF_OPEN")).expect("pins can be renamed");
-    a.to_another_build();
+    a.simulate_other_build();
     let left = connections(&former.join("HALF_OPEN"));
     a.open();
     a.program(&wanted);
@@ -165,12 +165,15 @@ fn interrupted_cutover_is_repeated_without_losing_connections() {
     assert_eq!(found.len(), carried.len());
     a.program(&wanted);
     a.take_over();
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &a.tables()]);
+    assert_eq!(
+        a.pin_folders(),
+        ["hooks", "qdiscs", "stages", "state", &a.maps_folder()]
+    );
     assert!(web.pings("10.0.0.3", 56));
 }
 
 /// Replaces a pinned conntrack map with a copy whose values are one word longer, as another build's may be.
-fn lengthen(pin: &Path) -> Vec<ConnectionKey> {
+fn lengthen_values(pin: &Path) -> Vec<ConnectionKey> {
     let left = connections(pin);
     let mut longer = HashMap::<_, ConnectionKey, [u32; 4]>::create(1000, 0).expect("a map");
     for entry in left.iter() {
@@ -212,24 +215,27 @@ fn connections_migrate_from_a_map_with_longer_values() {
     let (asks, answers) = (socket(&web, "10.0.0.1:0"), socket(&far, "10.0.0.3:9000"));
     asks.send_to(b"?", ("10.0.0.3", PORT)).expect("send");
     let mut buffer = [0; 10];
-    let (_, asker) = answers.recv_from(&mut buffer).expect("the request arrives");
+    let (_, client) = answers.recv_from(&mut buffer).expect("the request arrives");
 
     a.kill();
     let pin = a.pins().join("state/HALF_OPEN");
-    let left = lengthen(&pin);
+    let left = lengthen_values(&pin);
     assert_eq!(left.len(), 1, "exactly one unanswered connection: {left:?}");
     a.open();
     assert_eq!(
-        a.folders(),
-        ["former", "hooks", "qdiscs", "stages", "state", &a.tables()]
+        a.pin_folders(),
+        ["former", "hooks", "qdiscs", "stages", "state", &a.maps_folder()]
     );
     a.program(&wanted);
     a.take_over();
-    assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &a.tables()]);
+    assert_eq!(
+        a.pin_folders(),
+        ["hooks", "qdiscs", "stages", "state", &a.maps_folder()]
+    );
     let carried = connections(&pin);
     assert!(carried.get(&left[0], 0).is_ok(), "the connection is in the new map");
     // No rule allows the client's port, so the reply passes only with conntrack state.
-    answers.send_to(b"!", asker).expect("send");
+    answers.send_to(b"!", client).expect("send");
     let answered = asks.recv(&mut buffer);
     assert!(answered.is_ok(), "{answered:?}: {:?}", a.drops());
 }
@@ -239,7 +245,7 @@ fn functions_survive_upgrade_to_another_map_layout() {
     if !privileged("functions_survive_upgrade_to_another_map_layout") {
         return;
     }
-    let (mut a, b, web, db) = red();
+    let (mut a, b, web, db) = red_domain();
     let object = Object::new("drop");
     load(&a, "deny", FunctionHook::Packet, &object).expect("valid function");
     let before = functions(&a);
@@ -253,10 +259,10 @@ fn functions_survive_upgrade_to_another_map_layout() {
         assert!(!web.pings("10.0.0.2", 56), "{when}");
         assert!(dropped(host, "function") > count, "{when}: {:?}", host.drops());
     };
-    for had_them_among_its_tables in [false, true] {
+    for legacy_layout in [false, true] {
         a.kill();
-        a.to_another_build();
-        if had_them_among_its_tables {
+        a.simulate_other_build();
+        if legacy_layout {
             for map in ["CHAIN", "FUNCTIONS"] {
                 let pins = a.pins();
                 std::fs::rename(pins.join("state").join(map), pins.join("v0").join(map)).expect("pins can be renamed");
@@ -267,11 +273,7 @@ fn functions_survive_upgrade_to_another_map_layout() {
         is_refused(&a, "opened");
         for map in ["CHAIN", "FUNCTIONS"] {
             let left = a.pins().join("v0").join(map);
-            assert_eq!(
-                left.exists(),
-                had_them_among_its_tables,
-                "the old build's maps stay for a rollback"
-            );
+            assert_eq!(left.exists(), legacy_layout, "the old build's maps stay for a rollback");
         }
         let refused = load(&a, "more", FunctionHook::Packet, &object).expect_err("not yet");
         assert!(refused.contains("try again"), "{refused}");

@@ -16,9 +16,9 @@ use crate::wanted::{Workload, domain, rule};
 /// The environment variable that passes the namespace names and node IDs to the child process.
 const TASK: &str = "FABRIC_TEST_DAEMON";
 /// The line that the child prints after it has applied the domain.
-const IN_FORCE: &str = "all is in force";
+const READY_LINE: &str = "all is in force";
 /// The conntrack maps, whose layout may differ between builds.
-const CONNECTIONS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
+const CONNTRACK_MAPS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
 
 /// A default-deny domain in which replies pass only because of conntrack state.
 fn stateful(host: &Host, other: &Host, web: &Namespace, far: &Namespace) -> Forwarding {
@@ -52,14 +52,14 @@ fn child_process_applies_and_waits() {
     let mut word = || words.next().expect("an argument");
     let mut host = |number| {
         let (namespace, node) = (word(), word());
-        Host::beside(namespace, node.parse::<NodeId>().expect("a node id"), number)
+        Host::in_existing_namespace(namespace, node.parse::<NodeId>().expect("a node id"), number)
     };
     let (mut a, b) = (host(1), host(2));
-    let [web, far] = [word(), word()].map(Namespace::of_another);
+    let [web, far] = [word(), word()].map(Namespace::borrowed);
     a.open();
     a.program(&stateful(&a, &b, &web, &far));
     a.take_over();
-    eprintln!("{IN_FORCE}");
+    eprintln!("{READY_LINE}");
     loop {
         std::thread::park();
     }
@@ -77,9 +77,9 @@ fn start(a: &Host, b: &Host, web: &Namespace, far: &Namespace) -> Child {
         .stderr(Stdio::piped())
         .spawn()
         .expect("spawn");
-    let said = BufReader::new(child.stderr.take().expect("piped")).lines();
-    let mut lines = said.map_while(Result::ok);
-    assert!(lines.any(|line| line.contains(IN_FORCE)), "the daemon ended");
+    let stderr = BufReader::new(child.stderr.take().expect("piped")).lines();
+    let mut lines = stderr.map_while(Result::ok);
+    assert!(lines.any(|line| line.contains(READY_LINE)), "the daemon ended");
     child
 }
 
@@ -95,10 +95,10 @@ fn ten_thousand_flows_survive_kill_restart_and_upgrade() {
     a.program(&wanted);
     let load = Load::start(&web, &far, [10, 0, 0, 3]);
     eventually("all flows are established", || a.status().counts.connections >= FLOWS);
-    let sent_again = || web.segments_sent_again() + far.segments_sent_again();
+    let sent_again = || web.tcp_retransmits() + far.tcp_retransmits();
     let mut last = sent_again();
     let mut since = |load: &Load, what: &str| {
-        load.goes_on(what);
+        load.wait_for_progress(what);
         let now = sent_again();
         let again = now - last;
         last = now;
@@ -121,10 +121,10 @@ fn ten_thousand_flows_survive_kill_restart_and_upgrade() {
     most(since(&load, "killed"), "killed");
 
     // Upgrade from a build with other configuration maps, then from one whose conntrack maps differ too.
-    let tables = a.tables();
-    for carried in [&[][..], &CONNECTIONS] {
+    let tables = a.maps_folder();
+    for carried in [&[][..], &CONNTRACK_MAPS] {
         let former = a.pins().join("former");
-        a.to_another_build();
+        a.simulate_other_build();
         if !carried.is_empty() {
             std::fs::create_dir(&former).expect("a folder");
         }
@@ -140,7 +140,7 @@ fn ten_thousand_flows_survive_kill_restart_and_upgrade() {
             since(&load, "taken over by another build"),
             "taken over by another build",
         );
-        assert_eq!(a.folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
+        assert_eq!(a.pin_folders(), ["hooks", "qdiscs", "stages", "state", &tables]);
         eventually("all flows are established", || a.status().counts.connections >= FLOWS);
         assert_eq!(a.program(&wanted).operations, 0, "everything is already applied");
         a.kill();

@@ -5,7 +5,7 @@ use datapath::{PathVerdict, UnderlayMtu};
 
 use crate::lab::Host;
 use crate::namespace::{Namespace, eventually, must, privileged};
-use crate::probes::Probing;
+use crate::probes::ProberThread;
 use crate::wanted::{Workload, domain};
 
 /// Two open hosts, connected by the links up0 and up1.
@@ -69,7 +69,7 @@ fn route(host: &Host, other: u8, over: &[&str]) {
     host.namespace.must(&line);
 }
 
-fn survive(v6: bool) {
+fn check_uplink_failover(v6: bool) {
     let (a, b) = two_hosts(v6);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -109,14 +109,14 @@ fn survive(v6: bool) {
 #[test]
 fn two_uplinks_over_ipv4_survive_the_loss_of_either() {
     if privileged("two_uplinks_over_ipv4_survive_the_loss_of_either") {
-        survive(false);
+        check_uplink_failover(false);
     }
 }
 
 #[test]
 fn two_uplinks_over_ipv6_survive_the_loss_of_either() {
     if privileged("two_uplinks_over_ipv6_survive_the_loss_of_either") {
-        survive(true);
+        check_uplink_failover(true);
     }
 }
 
@@ -128,8 +128,8 @@ fn underlay_mtu_comes_from_the_uplinks() {
     }
     let (a, b) = two_hosts(false);
     let comes_to = |what: &str, mtu: UnderlayMtu| {
-        let told = || a.with(|datapath| datapath.underlay_mtu().expect("bind"));
-        eventually(&format!("{what}: {mtu:?}"), || told() == mtu);
+        let underlay_mtu = || a.with(|datapath| datapath.underlay_mtu().expect("bind"));
+        eventually(&format!("{what}: {mtu:?}"), || underlay_mtu() == mtu);
     };
     let on_a = |line: &str| drop(a.namespace.must(line));
     comes_to("no route", UnderlayMtu::Nowhere);
@@ -171,7 +171,7 @@ fn tunnel_packets_are_accepted_on_non_uplink_interfaces() {
         a.programs("up0").is_empty() && b.programs("up1").is_empty()
     });
     eventually("web reaches far", || web.pings("10.0.0.3", 56));
-    let mut probing = Probing::of(&a, &[&b]);
+    let mut probing = ProberThread::of(&a, &[&b]);
     probing.until_verdict(&b, PathVerdict::Up);
     let name = &b.status().devices[0].name;
     let shown = b.namespace.must(&format!("ip -s -o link show {name}"));

@@ -29,7 +29,7 @@ struct Element {
 }
 
 /// Runs a bpf(2) command on one map element and returns whether it succeeded.
-fn element(map: &MapData, command: libc::c_long, key: &mut [u8], value: &mut [u8]) -> bool {
+fn element_command(map: &MapData, command: libc::c_long, key: &mut [u8], value: &mut [u8]) -> bool {
     let element = Element {
         map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
         zero: 0,
@@ -54,25 +54,33 @@ fn tamper(path: &Path) {
     let is_programs = ["PROGRAMS", "CHAIN"].iter().any(|name| path.ends_with(name));
     let (mut key, mut next) = (vec![0; info.key_size() as usize], vec![0; info.key_size() as usize]);
     let mut value = vec![0; info.value_size() as usize];
-    let mut found = first(&map, &mut next);
+    let mut found = first_key(&map, &mut next);
     while found {
         key.clone_from(&next);
-        if element(&map, LOOKUP, &mut key, &mut value) {
+        if element_command(&map, LOOKUP, &mut key, &mut value) {
             let command = if is_programs { DELETE } else { UPDATE };
             value[0] ^= 1;
-            assert!(element(&map, command, &mut key, &mut value), "{}", path.display());
+            assert!(
+                element_command(&map, command, &mut key, &mut value),
+                "{}",
+                path.display()
+            );
             return;
         }
-        found = element(&map, NEXT_KEY, &mut key, &mut next);
+        found = element_command(&map, NEXT_KEY, &mut key, &mut next);
     }
     assert!(!is_programs, "{}: the program array is empty", path.display());
     key.fill(0);
     value.fill(0);
-    assert!(element(&map, UPDATE, &mut key, &mut value), "{}", path.display());
+    assert!(
+        element_command(&map, UPDATE, &mut key, &mut value),
+        "{}",
+        path.display()
+    );
 }
 
 /// Reads the map's first key into `next`. Returns false if the map is empty.
-fn first(map: &MapData, next: &mut [u8]) -> bool {
+fn first_key(map: &MapData, next: &mut [u8]) -> bool {
     let element = Element {
         map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
         zero: 0,
@@ -107,7 +115,7 @@ fn verify_repairs_modified_maps() {
     load(&a, "all", FunctionHook::Packet, &object).expect("valid function");
     let mends = |map: &str| {
         assert_eq!(a.verify(), Vec::<&str>::new(), "before {map}");
-        let folder = ["state", &a.tables()].map(|folder| a.pins().join(folder).join(map));
+        let folder = ["state", &a.maps_folder()].map(|folder| a.pins().join(folder).join(map));
         tamper(folder.iter().find(|path| path.exists()).expect("pinned map"));
         assert_eq!(a.verify(), [map]);
         a.program(&wanted);

@@ -117,7 +117,7 @@ pub(crate) const DB: Workload = Workload {
     flags: 0,
 };
 /// A red workload on host C, to which there is no route.
-pub(crate) const LOST: Workload = Workload {
+pub(crate) const UNREACHABLE: Workload = Workload {
     mac: [0x02, 0xaa, 0, 0, 0, 0x31],
     v4: [10, 0, 0, 31],
     v6: v6(1, 0x31),
@@ -133,7 +133,7 @@ pub(crate) const BLUE_ONLY: Workload = Workload {
     ..DB
 };
 /// Unassigned MAC and IP addresses.
-pub(crate) const NOBODY: Workload = Workload {
+pub(crate) const UNASSIGNED: Workload = Workload {
     mac: [0x02, 0xcc, 0, 0, 0, 0x99],
     v4: [10, 0, 0, 99],
     v6: v6(1, 0x99),
@@ -210,7 +210,7 @@ pub(crate) const SHOP: Workload = Workload {
 pub(crate) const VACANT: Workload = Workload {
     v4: [10, 0, 1, 99],
     v6: v6(2, 0x99),
-    ..NOBODY
+    ..UNASSIGNED
 };
 
 impl Workload {

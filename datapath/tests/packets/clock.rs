@@ -10,7 +10,7 @@ use datapath::object;
 use datapath_common::{Bucket, Connection, ConnectionKey, Flow, FlowKey, LimitKey, TICK_SHIFT};
 use nix::time::{ClockId, clock_getres};
 
-use crate::bench::{Bench, CONTEXT, CONTEXT_MARK};
+use crate::harness::{CONTEXT_MARK, Harness, SK_BUFF_SIZE};
 use crate::namespace::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/clock.o"));
@@ -29,12 +29,12 @@ pub(crate) struct Clock(Ebpf);
 
 impl Clock {
     /// Loads the ageing program with the harness's maps.
-    pub(crate) fn of(bench: &Bench) -> Self {
+    pub(crate) fn of(harness: &Harness) -> Self {
         let bpffs = Bpffs::mount();
         let mut loader = EbpfLoader::new();
         for name in MAPS {
             let pin = bpffs.path().join(name);
-            let map = bench.loaded().map(name).expect("the map exists");
+            let map = harness.loaded().map(name).expect("the map exists");
             map.pin(&pin).expect("root may pin it");
             loader.map_pin_path(name, pin);
         }
@@ -50,13 +50,13 @@ impl Clock {
     }
 
     /// Advances the simulated time by `seconds`.
-    pub(crate) fn pass(&self, seconds: u32) {
+    pub(crate) fn advance(&self, seconds: u32) {
         let resolution = clock_getres(ClockId::CLOCK_MONOTONIC_COARSE).expect("exists");
         // The coarse clock's resolution is one jiffy.
         let jiffies =
             u64::from(seconds) * 1_000_000_000 / u64::try_from(resolution.tv_nsec()).expect("less than a second");
         let ticks = u32::try_from(jiffies >> TICK_SHIFT).expect("small count");
-        let mut context = [0; CONTEXT];
+        let mut context = [0; SK_BUFF_SIZE];
         context[CONTEXT_MARK..][..4].copy_from_slice(&seconds.to_ne_bytes());
         context[CONTEXT_PRIORITY..][..4].copy_from_slice(&ticks.to_ne_bytes());
         let program: &SchedClassifier = self

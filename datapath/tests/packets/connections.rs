@@ -3,12 +3,12 @@
 use datapath_common::connection::State;
 use datapath_common::{ConnectionKey, Reason, mapped};
 
-use crate::bench::{Bench, Context};
 use crate::book::{API, APP, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, echo4, echo6, icmp_error, tcp4_back, tcp4_flags, udp4, udp4_ports, udp6, with_ttl};
+use crate::harness::{Context, Harness};
 use crate::routes::with_router;
-use crate::rules::{ALLOW, DENY, leaves, rules};
+use crate::rules::{ALLOW, DENY, is_forwarded, set_rules};
 
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
@@ -36,55 +36,57 @@ fn refused() -> Fate {
 
 #[test]
 fn reply_passes_without_rule_only_after_request() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules(&mut bench, &[ALLOW], &[]);
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules(&mut harness, &[ALLOW], &[]);
     let (question, answer) = (
         udp4_ports(&WEB, &DB, (5000, 53), b"?"),
         udp4_ports(&DB, &WEB, (53, 5000), b"!"),
     );
     let unasked = Fate::Dropped(Reason::Policy, RED_DOMAIN, WEB.endpoint);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("an unsolicited reply", tunnelled(&answer), unasked.clone())],
     );
-    assert!(leaves(&bench, "the question", &question));
+    assert!(is_forwarded(&harness, "the question", &question));
     assert_eq!(
-        bench.connection(key(17, &WEB, &DB, (5000, 53))).unwrap().state,
+        harness.connection(key(17, &WEB, &DB, (5000, 53))).unwrap().state,
         State::OneWay as u32
     );
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("the answer", tunnelled(&answer), to_namespace(&answer))],
     );
     let tuple = key(17, &WEB, &DB, (5000, 53));
-    assert_eq!(bench.connection(tuple).unwrap().state, State::TwoWay as u32);
-    assert!(bench.permanent(tuple));
+    assert_eq!(harness.connection(tuple).unwrap().state, State::TwoWay as u32);
+    assert!(harness.is_in_connections(tuple));
     let other = udp4_ports(&DB, &WEB, (53, 5001), b"!");
-    bench.table("from_underlay", vec![("to another port", tunnelled(&other), unasked)]);
-    assert!(leaves(&bench, "the question again", &question));
-    assert_eq!(bench.trace().fast, 1);
+    harness.table("from_underlay", vec![("to another port", tunnelled(&other), unasked)]);
+    assert!(is_forwarded(&harness, "the question again", &question));
+    assert_eq!(harness.trace().fast, 1);
 }
 
 #[test]
 fn rule_changes_apply_to_open_connections() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    rules(&mut bench, &[ALLOW], &[ALLOW]);
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    set_rules(&mut harness, &[ALLOW], &[ALLOW]);
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("allowed", frame.clone(), to_namespace(&frame))]);
+    harness.table_cached("from_endpoint", vec![("allowed", frame.clone(), to_namespace(&frame))]);
     let tuple = key(17, &WEB, &API, (40_000, 53));
-    assert!(bench.connection(tuple).is_some());
-    rules(&mut bench, &[DENY], &[ALLOW]);
-    bench.table("from_endpoint", vec![("denied", frame.clone(), refused())]);
+    assert!(harness.connection(tuple).is_some());
+    set_rules(&mut harness, &[DENY], &[ALLOW]);
+    harness.table("from_endpoint", vec![("denied", frame.clone(), refused())]);
     assert!(
-        bench.connection(tuple).is_some(),
+        harness.connection(tuple).is_some(),
         "the entry stays, so that a reply cannot open a reversed connection"
     );
-    rules(&mut bench, &[ALLOW], &[DENY]);
-    bench.table(
+    set_rules(&mut harness, &[ALLOW], &[DENY]);
+    harness.table(
         "from_endpoint",
         vec![("denied by the receiver's rules", frame.clone(), refused())],
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![(
             "denied by the receiver's rules, from a tunnel",
@@ -92,9 +94,9 @@ fn rule_changes_apply_to_open_connections() {
             refused(),
         )],
     );
-    rules(&mut bench, &[DENY], &[ALLOW]);
+    set_rules(&mut harness, &[DENY], &[ALLOW]);
     let inward = udp4(&DB, &WEB);
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![(
             "egress rules are enforced only on the sender's host",
@@ -102,10 +104,14 @@ fn rule_changes_apply_to_open_connections() {
             to_namespace(&inward),
         )],
     );
-    assert!(leaves(&bench, "the answer", &udp4_ports(&WEB, &DB, (53, 40_000), b"!")));
-    rules(&mut bench, &[DENY], &[DENY]);
-    assert!(!leaves(
-        &bench,
+    assert!(is_forwarded(
+        &harness,
+        "the answer",
+        &udp4_ports(&WEB, &DB, (53, 40_000), b"!")
+    ));
+    set_rules(&mut harness, &[DENY], &[DENY]);
+    assert!(!is_forwarded(
+        &harness,
         "the answer, denied",
         &udp4_ports(&WEB, &DB, (53, 40_000), b"!")
     ));
@@ -113,8 +119,10 @@ fn rule_changes_apply_to_open_connections() {
 
 #[test]
 fn tcp_state_follows_handshake_close_and_reset() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    rules(&mut bench, &[ALLOW], &[]);
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    set_rules(&mut harness, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     for (what, reply, flags, state, permanent, fast) in [
         ("SYN", false, SYN, State::Opening, false, 0),
@@ -138,129 +146,135 @@ fn tcp_state_follows_handshake_close_and_reset() {
         ),
         ("a reset", true, RST | ACK, State::Reset, false, 0),
     ] {
-        let fate = if reply {
-            bench.fate(
+        let outcome = if reply {
+            harness.fate(
                 "from_underlay",
                 what,
                 &tunnelled(&tcp4_back(&DB, &WEB, flags)),
                 Context::default(),
             )
         } else {
-            bench.fate("from_endpoint", what, &tcp4_flags(&WEB, &DB, flags), Context::default())
+            harness.fate("from_endpoint", what, &tcp4_flags(&WEB, &DB, flags), Context::default())
         };
-        assert!(matches!(fate, Fate::Redirected(..)), "{what}: {fate:?}");
-        assert_eq!(bench.trace().fast, fast, "{what}");
-        let connection = bench.connection(tuple).unwrap();
+        assert!(matches!(outcome, Fate::Redirected(..)), "{what}: {outcome:?}");
+        assert_eq!(harness.trace().fast, fast, "{what}");
+        let connection = harness.connection(tuple).unwrap();
         assert_eq!(State::from_number(connection.state), Some(state), "{what}");
-        assert_eq!(bench.permanent(tuple), permanent, "{what}");
+        assert_eq!(harness.is_in_connections(tuple), permanent, "{what}");
     }
     let syn = tunnelled(&tcp4_back(&DB, &WEB, SYN));
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("the responder opens one of its own, denied", syn.clone(), refused())],
     );
-    rules(&mut bench, &[ALLOW], &[ALLOW]);
-    let fate = bench.fate("from_underlay", "allowed", &syn, Context::default());
-    assert_eq!(fate, to_namespace(&tcp4_back(&DB, &WEB, SYN)));
+    set_rules(&mut harness, &[ALLOW], &[ALLOW]);
+    let outcome = harness.fate("from_underlay", "allowed", &syn, Context::default());
+    assert_eq!(outcome, to_namespace(&tcp4_back(&DB, &WEB, SYN)));
     let own = key(6, &DB, &WEB, (80, 40_001));
-    assert_eq!(bench.connection(own).unwrap().state, State::Opening as u32);
-    assert!(bench.connection(tuple).is_none(), "the old connection is replaced");
+    assert_eq!(harness.connection(own).unwrap().state, State::Opening as u32);
+    assert!(harness.connection(tuple).is_none(), "the old connection is replaced");
 }
 
 #[test]
 fn evicted_connection_restarts_from_opening() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let back = |flags| tunnelled(&tcp4_back(&DB, &WEB, flags));
-    assert!(leaves(&bench, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
-    bench.fate("from_underlay", "SYN|ACK", &back(SYN | ACK), Context::default());
-    bench.remove_connection(tuple);
-    assert!(leaves(&bench, "picked up", &tcp4_flags(&WEB, &DB, ACK)));
-    assert_eq!(bench.connection(tuple).unwrap().state, State::Opening as u32);
-    bench.fate("from_underlay", "its answer", &back(ACK), Context::default());
-    assert_eq!(bench.connection(tuple).unwrap().state, State::Established as u32);
+    assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
+    harness.fate("from_underlay", "SYN|ACK", &back(SYN | ACK), Context::default());
+    harness.remove_connection(tuple);
+    assert!(is_forwarded(&harness, "picked up", &tcp4_flags(&WEB, &DB, ACK)));
+    assert_eq!(harness.connection(tuple).unwrap().state, State::Opening as u32);
+    harness.fate("from_underlay", "its answer", &back(ACK), Context::default());
+    assert_eq!(harness.connection(tuple).unwrap().state, State::Established as u32);
 }
 
 #[test]
 fn fin_of_uncounted_half_open_entry_takes_slow_path() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
-    bench.establish((mapped(WEB.v4), mapped(DB.v4)), (40_001, 80));
+    harness.establish((mapped(WEB.v4), mapped(DB.v4)), (40_001, 80));
     let ack = tcp4_flags(&WEB, &DB, ACK);
-    assert!(leaves(&bench, "ACK", &ack) && leaves(&bench, "ACK", &ack));
-    assert_eq!(bench.trace().fast, 1);
-    let connection = bench.connection(tuple).unwrap();
-    bench.remove_connection(tuple);
-    bench.put_half_open(
+    assert!(is_forwarded(&harness, "ACK", &ack) && is_forwarded(&harness, "ACK", &ack));
+    assert_eq!(harness.trace().fast, 1);
+    let connection = harness.connection(tuple).unwrap();
+    harness.remove_connection(tuple);
+    harness.put_half_open(
         tuple,
         datapath_common::Connection {
             endpoint: 0,
             ..connection
         },
     );
-    assert!(leaves(&bench, "FIN", &tcp4_flags(&WEB, &DB, FIN | ACK)));
-    assert_eq!(bench.trace().fast, 0);
-    assert_eq!(bench.connection(tuple).unwrap().state, State::ClosingByInitiator as u32);
-    assert!(bench.permanent(tuple), "the connection moves to CONNECTIONS");
+    assert!(is_forwarded(&harness, "FIN", &tcp4_flags(&WEB, &DB, FIN | ACK)));
+    assert_eq!(harness.trace().fast, 0);
+    assert_eq!(
+        harness.connection(tuple).unwrap().state,
+        State::ClosingByInitiator as u32
+    );
+    assert!(harness.is_in_connections(tuple), "the connection moves to CONNECTIONS");
 }
 
 #[test]
 fn dropped_fin_does_not_close_connection() {
-    let Some(mut bench) = with_router(Bench::on_devices()) else {
+    let Some(mut harness) = with_router(Harness::on_devices()) else {
         return;
     };
     let app = APP.routed();
     let tuple = key(6, &WEB, &APP, (40_001, 80));
     let established = datapath_common::Connection {
-        seen: bench.seconds(),
+        seen: harness.seconds(),
         state: State::Established as u32,
         endpoint: WEB.endpoint,
     };
-    bench.put("CONNECTIONS", tuple, established);
+    harness.put("CONNECTIONS", tuple, established);
     let ack = tcp4_flags(&WEB, &app, ACK);
-    assert!(leaves(&bench, "ACK", &ack) && leaves(&bench, "ACK", &ack));
-    assert_eq!(bench.trace().fast, 1);
+    assert!(is_forwarded(&harness, "ACK", &ack) && is_forwarded(&harness, "ACK", &ack));
+    assert_eq!(harness.trace().fast, 1);
     let fin = with_ttl(&tcp4_flags(&WEB, &app, FIN | ACK), 1);
-    let fate = bench.fate("from_endpoint", "a FIN whose TTL expires", &fin, Context::default());
-    assert!(matches!(fate, Fate::Answered(Reason::TtlExceeded, _)), "{fate:?}");
-    assert_eq!(bench.connection(tuple).unwrap().state, State::Established as u32);
-    assert!(leaves(&bench, "FIN", &tcp4_flags(&WEB, &app, FIN | ACK)));
-    assert_eq!(bench.trace().fast, 1);
-    assert_eq!(bench.connection(tuple).unwrap().state, State::ClosingByInitiator as u32);
+    let outcome = harness.fate("from_endpoint", "a FIN whose TTL expires", &fin, Context::default());
+    assert!(matches!(outcome, Fate::Answered(Reason::TtlExceeded, _)), "{outcome:?}");
+    assert_eq!(harness.connection(tuple).unwrap().state, State::Established as u32);
+    assert!(is_forwarded(&harness, "FIN", &tcp4_flags(&WEB, &app, FIN | ACK)));
+    assert_eq!(harness.trace().fast, 1);
+    assert_eq!(
+        harness.connection(tuple).unwrap().state,
+        State::ClosingByInitiator as u32
+    );
 }
 
 #[test]
 fn early_ack_does_not_block_handshake() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules(&mut bench, &[ALLOW], &[]);
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules(&mut harness, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ack = tcp4_flags(&WEB, &DB, ACK);
     for frame in [&tcp4_flags(&WEB, &DB, SYN), &ack, &ack] {
-        assert!(leaves(&bench, "opening", frame));
+        assert!(is_forwarded(&harness, "opening", frame));
         assert_eq!(
-            bench.trace().fast,
+            harness.trace().fast,
             0,
             "not cached, since a later ACK may change the state"
         );
     }
-    bench.fate(
+    harness.fate(
         "from_underlay",
         "opened",
         &tunnelled(&tcp4_back(&DB, &WEB, SYN | ACK)),
         Context::default(),
     );
     for fast in [0, 1] {
-        assert!(leaves(&bench, "the handshake's end", &ack));
-        assert_eq!(bench.trace().fast, fast);
-        assert_eq!(bench.connection(tuple).unwrap().state, State::Established as u32);
+        assert!(is_forwarded(&harness, "the handshake's end", &ack));
+        assert_eq!(harness.trace().fast, fast);
+        assert_eq!(harness.connection(tuple).unwrap().state, State::Established as u32);
     }
 }
 
 #[test]
 fn unsolicited_resets_and_echo_replies_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let unrelated = dropped(Reason::Unrelated);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("a reset", tcp4_flags(&WEB, &API, RST), unrelated.clone()),
@@ -270,11 +284,11 @@ fn unsolicited_resets_and_echo_replies_are_dropped() {
         ],
     );
     let asked = echo4(&WEB, &API, 8, 7);
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![("a request", asked.clone(), to_namespace(&asked))],
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -289,34 +303,34 @@ fn unsolicited_resets_and_echo_replies_are_dropped() {
 
 #[test]
 fn echo_request_admits_reply_but_not_reverse_ping() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules(&mut bench, &[ALLOW], &[]);
-    assert!(leaves(&bench, "a ping", &echo4(&WEB, &DB, 8, 7)));
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules(&mut harness, &[ALLOW], &[]);
+    assert!(is_forwarded(&harness, "a ping", &echo4(&WEB, &DB, 8, 7)));
     let reply = echo4(&DB, &WEB, 0, 7);
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("its reply", tunnelled(&reply), to_namespace(&reply))],
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("a ping back", tunnelled(&echo4(&DB, &WEB, 8, 7)), refused())],
     );
-    assert!(leaves(&bench, "the next ping", &echo4(&WEB, &DB, 8, 7)));
-    assert_eq!(bench.trace().fast, 1);
+    assert!(is_forwarded(&harness, "the next ping", &echo4(&WEB, &DB, 8, 7)));
+    assert_eq!(harness.trace().fast, 1);
 }
 
 #[test]
 fn related_icmp_errors_pass_without_rule() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules(&mut bench, &[ALLOW], &[]);
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules(&mut harness, &[ALLOW], &[]);
     let sent = udp4(&WEB, &DB);
     let error = icmp_error(&sent, None, (3, 3), 0);
     let unrelated = Fate::Dropped(Reason::Unrelated, RED_DOMAIN, WEB.endpoint);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("before it is open", tunnelled(&error), unrelated.clone())],
     );
-    assert!(leaves(&bench, "the quoted packet", &sent));
+    assert!(is_forwarded(&harness, "the quoted packet", &sent));
     let mut elsewhere = icmp_error(&udp4_ports(&WEB, &DB, (1, 2), b""), None, (3, 3), 0);
     elsewhere[26..30].copy_from_slice(&DB.v4);
     let kind = |kind: u8| {
@@ -326,7 +340,7 @@ fn related_icmp_errors_pass_without_rule() {
     };
     let answer = udp4_ports(&DB, &WEB, (53, 40_000), b"");
     let reversed = icmp_error(&answer, None, (3, 3), 0);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("port unreachable", tunnelled(&error), to_namespace(&error)),
@@ -341,20 +355,20 @@ fn related_icmp_errors_pass_without_rule() {
             ),
         ],
     );
-    let fate = bench.fate(
+    let outcome = harness.fate(
         "from_endpoint",
         "an error about a reply, to the responder",
         &reversed,
         Context::default(),
     );
-    assert!(matches!(fate, Fate::Redirected(..)), "{fate:?}");
+    assert!(matches!(outcome, Fate::Redirected(..)), "{outcome:?}");
     let six = udp6(&WEB, &DB);
-    assert!(leaves(&bench, "IPv6", &six));
+    assert!(is_forwarded(&harness, "IPv6", &six));
     let error6 = icmp_error(&six, None, (1, 4), 0);
     let inward = Tunnel::inbound(RED).by_b6(&error6);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("port unreachable over IPv6", inward, to_namespace(&error6))],
     );
-    assert_eq!(bench.flows(), 2, "ICMP errors are not cached");
+    assert_eq!(harness.flows(), 2, "ICMP errors are not cached");
 }

@@ -21,10 +21,10 @@ use aya::programs::tc::{SchedClassifier, SchedClassifierLink, TcAttachType, qdis
 use datapath_common::{Flow, FlowKey, Trace};
 use nix::libc;
 
-use crate::bench::{Bench, NO_TRACE};
 use crate::book::{self, API, VM, WEB};
 use crate::capture::Capture;
 use crate::fate::{Drops, Fate, PASSED, REDIRECTED};
+use crate::harness::{Harness, NO_TRACE};
 use crate::linear::Linear;
 use crate::namespace::{Namespace, ip};
 use crate::tap::Tap;
@@ -32,10 +32,16 @@ use crate::tap::Tap;
 /// Larger than any test frame, so that only the eBPF programs enforce sizes.
 const MTU: &str = "9000";
 /// The timeout for a frame to be forwarded or dropped.
-const PATIENCE: Duration = Duration::from_secs(2);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
 /// Send attempts per frame, since the kernel may silently lose one when memory is short.
 const ATTEMPTS: usize = 5;
-const WAYS: [Way; 5] = [Way::Veth, Way::Tap(14), Way::Tap(50), Way::Tap(64), Way::Tap(128)];
+const ENTRY_PATHS: [EntryPath; 5] = [
+    EntryPath::Veth,
+    EntryPath::Tap(14),
+    EntryPath::Tap(50),
+    EntryPath::Tap(64),
+    EntryPath::Tap(128),
+];
 /// The veths: name, ifindex in `book.rs`, and the MAC address of the workload behind it.
 const VETHS: [(&str, u32, [u8; 6]); 5] = [
     ("web", WEB.ifindex, WEB.mac),
@@ -50,7 +56,7 @@ const ETHER_TYPES: [libc::c_int; 3] = [libc::ETH_P_IP, libc::ETH_P_IPV6, libc::E
 
 /// How a frame enters the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum EntryPath {
     Veth,
     /// A tap, with this many bytes in the linear part.
     Tap(usize),
@@ -108,7 +114,7 @@ impl Devices {
             (&outside, "all"),
             (&outside, "default"),
         ] {
-            namespace.set(&format!("net/ipv6/conf/{which}/disable_ipv6"), "1");
+            namespace.sysctl(&format!("net/ipv6/conf/{which}/disable_ipv6"), "1");
         }
         for (name, ..) in VETHS {
             ip(&[
@@ -140,7 +146,7 @@ impl Devices {
             host.ip(&["link", "set", name, "mtu", MTU, "up"]);
         }
         for name in VETHS.map(|(name, ..)| name).iter().chain(&TAPS) {
-            host.ready(name);
+            host.wait_until_up(name);
         }
         let stack = [(UNDERLAY, false), (TAPS[1], true)]
             .into_iter()
@@ -149,7 +155,7 @@ impl Devices {
                 ETHER_TYPES.map(|protocol| {
                     (
                         tap,
-                        host.run(|| Capture::of(name, protocol as u16).expect("open a packet socket")),
+                        host.run(|| Capture::for_ether_type(name, protocol as u16).expect("open a packet socket")),
                     )
                 })
             });
@@ -177,13 +183,13 @@ impl Devices {
         }
     }
 
-    /// Sends a frame twice through each of `WAYS`, the first time with an empty flow cache.
-    fn check(&self, bench: &Bench, hook: Hook, what: &str, frame: &[u8], expected: &Fate) {
-        for way in WAYS {
+    /// Sends a frame twice through each of `ENTRY_PATHS`, the first time with an empty flow cache.
+    fn check(&self, harness: &Harness, hook: Hook, what: &str, frame: &[u8], expected: &Fate) {
+        for way in ENTRY_PATHS {
             self.forget_flows();
             for time in ["first", "again"] {
                 self.row(
-                    bench,
+                    harness,
                     hook,
                     way,
                     &format!("{what}, by {way:?}, {time}"),
@@ -194,77 +200,79 @@ impl Devices {
         }
     }
 
-    fn row(&self, bench: &Bench, hook: Hook, way: Way, said: &str, frame: &[u8], expected: &Fate) {
-        assert_eq!(self.arrived(), [], "{said}: unexpected frames before sending");
-        let before = bench.drops();
-        let attempts = (0..ATTEMPTS).map(|_| self.sent(bench, hook, way, said, frame, expected));
+    fn row(&self, harness: &Harness, hook: Hook, way: EntryPath, label: &str, frame: &[u8], expected: &Fate) {
+        assert_eq!(self.arrived(), [], "{label}: unexpected frames before sending");
+        let before = harness.drops();
+        let attempts = (0..ATTEMPTS).map(|_| self.sent(harness, hook, way, label, frame, expected));
         let mut lasting = attempts.skip_while(|arrived| {
-            let lost = arrived.is_empty() && bench.trace() == NO_TRACE && bench.drops() == before;
+            let lost = arrived.is_empty() && harness.trace() == NO_TRACE && harness.drops() == before;
             if lost {
-                eprintln!("{said}: the kernel lost it");
+                eprintln!("{label}: the kernel lost it");
             }
             lost
         });
         let arrived = lasting
             .next()
-            .unwrap_or_else(|| panic!("{said}: neither forwarded nor dropped"));
-        if let Way::Tap(cut) = way
+            .unwrap_or_else(|| panic!("{label}: neither forwarded nor dropped"));
+        if let EntryPath::Tap(cut) = way
             && untagged(frame) == frame
         {
             assert_eq!(
                 self.linear.bytes(),
                 cut.min(frame.len()),
-                "{said}: size of the linear part"
+                "{label}: size of the linear part"
             );
         }
-        let trace = bench.trace();
-        counted(said, &before, &bench.drops(), expected, untagged(frame).len());
+        let trace = harness.trace();
+        assert_drop_counted(label, &before, &harness.drops(), expected, untagged(frame).len());
         let (exit, out) = match (expected, arrived.as_slice()) {
-            (Fate::Dropped(..), arrived) => return assert_eq!(arrived, [], "{said}: dropped; {trace:?}"),
+            (Fate::Dropped(..), arrived) => return assert_eq!(arrived, [], "{label}: dropped; {trace:?}"),
             (_, [one]) => one,
-            (_, all) => panic!("{said}: expected exactly one frame: {all:02x?}; {trace:?}"),
+            (_, all) => panic!("{label}: expected exactly one frame: {all:02x?}; {trace:?}"),
         };
         let due = match expected {
             Fate::Redirected(due, _) | Fate::Answered(_, due) => due.clone(),
             Fate::Passed | Fate::Dropped(..) => untagged(frame),
         };
-        assert_eq!(*out, due, "{said}: by {exit:?}");
+        assert_eq!(*out, due, "{label}: by {exit:?}");
         let is_right = match expected {
-            Fate::Redirected(_, mark) if *mark != 0 && *exit == own(hook, way) => true,
+            Fate::Redirected(_, mark) if *mark != 0 && *exit == ingress_exit(hook, way) => true,
             // A path probe reply returns to the requester.
-            Fate::Redirected(..) if hook == Hook::Underlay && out[..6] == frame[6..12] => *exit == own(hook, way),
-            Fate::Redirected(_, mark) => self.is_way_out(*exit, *mark, out, &trace),
-            Fate::Answered(..) => *exit == own(hook, way),
-            Fate::Passed => *exit == Exit::Stack(hook, way != Way::Veth),
+            Fate::Redirected(..) if hook == Hook::Underlay && out[..6] == frame[6..12] => {
+                *exit == ingress_exit(hook, way)
+            }
+            Fate::Redirected(_, mark) => self.is_expected_exit(*exit, *mark, out, &trace),
+            Fate::Answered(..) => *exit == ingress_exit(hook, way),
+            Fate::Passed => *exit == Exit::Stack(hook, way != EntryPath::Veth),
             Fate::Dropped(..) => false,
         };
-        assert!(is_right, "{said}: came out by {exit:?}; {trace:?}");
+        assert!(is_right, "{label}: came out by {exit:?}; {trace:?}");
     }
 
     /// Sends the frame once, waits until it is forwarded or dropped, and returns the output frames.
     fn sent(
         &self,
-        bench: &Bench,
+        harness: &Harness,
         hook: Hook,
-        way: Way,
-        said: &str,
+        way: EntryPath,
+        label: &str,
         frame: &[u8],
         expected: &Fate,
     ) -> Vec<(Exit, Vec<u8>)> {
-        bench.forget_trace();
+        harness.clear_trace();
         let entry = hook as usize;
         let taken = match way {
-            Way::Veth => self.veths[if hook == Hook::Web { 0 } else { VETHS.len() - 1 }]
+            EntryPath::Veth => self.veths[if hook == Hook::Web { 0 } else { VETHS.len() - 1 }]
                 .1
                 .send(frame),
-            Way::Tap(cut) => self.taps[entry].1.borrow_mut().send(frame, &[cut]),
+            EntryPath::Tap(cut) => self.taps[entry].1.borrow_mut().send(frame, &[cut]),
         };
-        taken.unwrap_or_else(|error| panic!("{said}: cannot send: {error}"));
+        taken.unwrap_or_else(|error| panic!("{label}: cannot send: {error}"));
         let mut arrived = Vec::new();
-        within(PATIENCE, || {
+        within(FRAME_TIMEOUT, || {
             arrived.extend(self.arrived());
             match expected {
-                Fate::Dropped(..) => bench.trace() != NO_TRACE,
+                Fate::Dropped(..) => harness.trace() != NO_TRACE,
                 _ => !arrived.is_empty(),
             }
         });
@@ -289,16 +297,18 @@ impl Devices {
     }
 
     /// Whether `exit` is the right interface for a frame that was redirected with `mark`.
-    fn is_way_out(&self, exit: Exit, mark: u32, out: &[u8], trace: &Trace) -> bool {
+    fn is_expected_exit(&self, exit: Exit, mark: u32, out: &[u8], trace: &Trace) -> bool {
         let Exit::Veth(at) = exit else { return false };
         let (name, _, mac) = VETHS[at];
         // The trace comes from the redirecting program, or from `to_endpoint` after it. There is none if tracing is
         // off.
-        let told = |verdict| *trace == NO_TRACE || trace.verdict == verdict;
+        let trace_matches = |verdict| *trace == NO_TRACE || trace.verdict == verdict;
         match (name, mark) {
-            (UNDERLAY, 0) => told(REDIRECTED),
-            (_, 0) => told(REDIRECTED) && out[..6] == mac && (*trace == NO_TRACE || trace.egress == self.veths[at].0),
-            _ => told(PASSED) && out[..6] == mac,
+            (UNDERLAY, 0) => trace_matches(REDIRECTED),
+            (_, 0) => {
+                trace_matches(REDIRECTED) && out[..6] == mac && (*trace == NO_TRACE || trace.egress == self.veths[at].0)
+            }
+            _ => trace_matches(PASSED) && out[..6] == mac,
         }
     }
 
@@ -311,9 +321,9 @@ impl Devices {
     }
 }
 
-impl Bench {
+impl Harness {
     /// Checks a table row over the real interfaces, if the harness has them.
-    pub(crate) fn by_devices(&self, program: &str, what: &str, frame: &[u8], expected: &Fate) {
+    pub(crate) fn check_on_devices(&self, program: &str, what: &str, frame: &[u8], expected: &Fate) {
         let Some(devices) = &self.devices else { return };
         let hook = match program {
             "from_endpoint" => Hook::Web,
@@ -343,7 +353,7 @@ impl Bench {
     }
 
     /// The ifindexes on which `WEB`'s packets can arrive.
-    pub(crate) fn entries(&self) -> Vec<u32> {
+    pub(crate) fn web_ifindexes(&self) -> Vec<u32> {
         let devices = self.devices.iter();
         let others = devices.flat_map(|devices| [devices.veths[0].0, devices.taps[0].0]);
         std::iter::once(book::LOOPBACK).chain(others).collect()
@@ -351,35 +361,35 @@ impl Bench {
 }
 
 /// Asserts that the drop counters changed only as expected for this one packet.
-fn counted(said: &str, before: &Drops, after: &Drops, expected: &Fate, length: usize) {
+fn assert_drop_counted(label: &str, before: &Drops, after: &Drops, expected: &Fate, length: usize) {
     let changed: Vec<_> = after
         .iter()
         .filter(|(key, count)| before.get(*key) != Some(*count))
         .collect();
     let reason = match expected {
         Fate::Dropped(reason, ..) | Fate::Answered(reason, _) => *reason as u32,
-        Fate::Passed | Fate::Redirected(..) => return assert_eq!(changed, [], "{said}: nothing is counted"),
+        Fate::Passed | Fate::Redirected(..) => return assert_eq!(changed, [], "{label}: nothing is counted"),
     };
     let [(key, count)] = changed[..] else {
-        panic!("{said}: a drop counts once: {changed:?}");
+        panic!("{label}: a drop counts once: {changed:?}");
     };
     let (packets, bytes) = before.get(key).copied().unwrap_or_default();
     assert_eq!(
         (key.2, *count),
         (reason, (packets + 1, bytes + length as u64)),
-        "{said}: {key:?}"
+        "{label}: {key:?}"
     );
     if let Fate::Dropped(_, domain, endpoint) = expected {
-        assert_eq!((key.0, key.1), (*domain, *endpoint), "{said}");
+        assert_eq!((key.0, key.1), (*domain, *endpoint), "{label}");
     }
 }
 
 /// The exit of a frame that is sent back out of its ingress interface.
-fn own(hook: Hook, way: Way) -> Exit {
+fn ingress_exit(hook: Hook, way: EntryPath) -> Exit {
     match (hook, way) {
-        (_, Way::Tap(_)) => Exit::Tap(hook as usize),
-        (Hook::Web, Way::Veth) => Exit::Veth(0),
-        (Hook::Underlay, Way::Veth) => Exit::Veth(VETHS.len() - 1),
+        (_, EntryPath::Tap(_)) => Exit::Tap(hook as usize),
+        (Hook::Web, EntryPath::Veth) => Exit::Veth(0),
+        (Hook::Underlay, EntryPath::Veth) => Exit::Veth(VETHS.len() - 1),
     }
 }
 

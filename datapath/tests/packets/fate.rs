@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use datapath_common::Reason;
 
-use crate::bench::{Bench, Context, knows_decap_l3};
 use crate::book;
 use crate::frames::icmp_error;
+use crate::harness::{Context, Harness, supports_decap_l3};
 
 /// A program's return values.
 pub(crate) const PASSED: u32 = u32::MAX;
@@ -29,11 +29,11 @@ pub(crate) enum Fate {
 /// Packets and bytes by domain, endpoint and drop reason.
 pub(crate) type Drops = BTreeMap<(u32, u32, u32), (u64, u64)>;
 
-impl Bench {
+impl Harness {
     /// Runs a program on a frame and returns the outcome. Asserts that the drop counters changed accordingly.
     pub(crate) fn fate(&self, program: &str, what: &str, frame: &[u8], context: Context) -> Fate {
         let before = self.drops();
-        self.forget_trace();
+        self.clear_trace();
         let (verdict, out, mark) = self
             .run(program, frame, context)
             .unwrap_or_else(|error| panic!("{what}: not run: {error}"));
@@ -43,7 +43,7 @@ impl Bench {
             .filter(|(key, count)| before.get(*key) != Some(*count))
             .map(|(k, v)| (*k, *v))
             .collect();
-        let fate = match verdict {
+        let outcome = match verdict {
             PASSED => {
                 assert_eq!(out, frame, "{what}: passed, so unchanged");
                 Fate::Passed
@@ -75,7 +75,7 @@ impl Bench {
             Drops::new(),
             "{what}: nothing was dropped, so nothing is counted"
         );
-        fate
+        outcome
     }
 
     /// Runs each packet of a table twice, since a cached flow must not change the outcome. If the harness has real
@@ -85,12 +85,12 @@ impl Bench {
             assert_eq!(self.fate(program, what, &frame, Context::default()), expected, "{what}");
             let again = self.fate(program, what, &frame, Context::default());
             assert_eq!(again, expected, "{what}, again");
-            self.by_devices(program, what, &frame, &expected);
+            self.check_on_devices(program, what, &frame, &expected);
         }
     }
 
     /// Runs each packet of a table twice, and asserts that it takes the slow path first and the fast path second.
-    pub(crate) fn remembered(&self, program: &str, rows: Vec<(&str, Vec<u8>, Fate)>) {
+    pub(crate) fn table_cached(&self, program: &str, rows: Vec<(&str, Vec<u8>, Fate)>) {
         for (what, frame, expected) in rows {
             for fast in [0, 1] {
                 assert_eq!(self.fate(program, what, &frame, Context::default()), expected, "{what}");
@@ -103,7 +103,7 @@ impl Bench {
 /// The outcome of delivering a frame to a namespace when its IP version differs from the tunnel's. Kernels without
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*` deliver it through the host side.
 pub(crate) fn other_family(frame: &[u8]) -> Fate {
-    if knows_decap_l3() {
+    if supports_decap_l3() {
         to_namespace(frame)
     } else {
         to_host_side(frame)
@@ -127,6 +127,6 @@ pub(crate) fn to_host_side(frame: &[u8]) -> Fate {
 
 /// Dropped as too large, with an ICMP error that reports `mtu` and comes from the destination's address.
 pub(crate) fn too_big(frame: &[u8], mtu: u32) -> Fate {
-    let says = if frame[12..14] == [0x08, 0] { (3, 4) } else { (2, 0) };
-    Fate::Answered(Reason::Mtu, icmp_error(frame, None, says, mtu))
+    let type_code = if frame[12..14] == [0x08, 0] { (3, 4) } else { (2, 0) };
+    Fate::Answered(Reason::Mtu, icmp_error(frame, None, type_code, mtu))
 }

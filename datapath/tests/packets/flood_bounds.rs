@@ -4,20 +4,21 @@ use datapath_common::{LIMIT_BROADCAST, Reason, Rule};
 use etherparse::ArpOperation;
 
 use crate::book::{
-    self, ALL_NODES, API, BROADCAST, DB, HOST_B, HOST_C_V4, NOBODY, RED, RED_DOMAIN, UNSPECIFIED, VM, WEB, Workload,
-    member, member_host,
+    self, ALL_NODES, API, BROADCAST, DB, HOST_B, HOST_C_V4, RED, RED_DOMAIN, UNASSIGNED, UNSPECIFIED, VM, WEB,
+    Workload, member, member_host,
 };
 use crate::floods::{
-    ALL, EVERYBODY, MDNS, NODES, ONLY_B, ONLY_VM, Outcome, bench, expect, expect_inside, flooding, send, strange, to,
+    ALL, ALL_WORKLOADS, MDNS, NODES, ONLY_B, ONLY_VM, Outcome, enable_flooding, expect, expect_from_tunnel,
+    flood_harness, non_ip_frame, send, to,
 };
 use crate::frames::{
     CE, Tunnel, arp, ethernet, icmp6, link_option, neighbour, solicitation, udp4, udp4_ports, udp6, vlan,
 };
-use crate::rules::{ALLOW, DENY, rules};
+use crate::rules::{ALLOW, DENY, set_rules};
 
 #[test]
 fn flooding_applies_egress_and_ingress_rules() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = flood_harness() else { return };
     let group = |number: u16| {
         let mut groups = [0; 4];
         groups[usize::from(number / 64)] = 1 << (number % 64);
@@ -32,22 +33,22 @@ fn flooding_applies_egress_and_ingress_rules() {
         member(&VM),
         member_host(HOST_B),
     ];
-    bench.members(RED, book::segment(RED_DOMAIN), &set);
-    rules(&mut bench, &[ALLOW], &[Rule { subject: 65, ..DENY }, ALLOW]);
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "one receiver denies", &udp4(&WEB, &MDNS));
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &set);
+    set_rules(&mut harness, &[ALLOW], &[Rule { subject: 65, ..DENY }, ALLOW]);
+    let (outcome, _, drops) = send(&harness, "from_endpoint", "one receiver denies", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(ONLY_VM | ONLY_B), vec![(API.endpoint, Reason::Policy)])
     );
     let inside = Tunnel::inbound(RED).by_b(&udp4(&DB, &MDNS));
-    let (outcome, _, drops) = send(&bench, "from_underlay", "from a tunnel", &inside);
+    let (outcome, _, drops) = send(&harness, "from_underlay", "from a tunnel", &inside);
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(0b101), vec![(API.endpoint, Reason::Policy)])
     );
 
-    rules(
-        &mut bench,
+    set_rules(
+        &mut harness,
         &[ALLOW],
         &[Rule {
             port_low: 53,
@@ -56,9 +57,9 @@ fn flooding_applies_egress_and_ingress_rules() {
             ..ALLOW
         }],
     );
-    expect(&bench, "to the port", &udp4(&WEB, &MDNS), Outcome::Copies(ALL));
+    expect(&harness, "to the port", &udp4(&WEB, &MDNS), Outcome::Copies(ALL));
     let (outcome, _, drops) = send(
-        &bench,
+        &harness,
         "from_endpoint",
         "to another",
         &udp4_ports(&WEB, &MDNS, (1, 54), b""),
@@ -66,56 +67,56 @@ fn flooding_applies_egress_and_ingress_rules() {
     let closed = vec![(API.endpoint, Reason::Policy), (VM.endpoint, Reason::Policy)];
     assert_eq!((outcome, drops), (Outcome::Copies(ONLY_B), closed));
 
-    rules(&mut bench, &[DENY], &[ALLOW]);
+    set_rules(&mut harness, &[DENY], &[ALLOW]);
     expect(
-        &bench,
+        &harness,
         "the sender's rules deny",
         &udp4(&WEB, &MDNS),
         Outcome::Dropped(Reason::Policy),
     );
     let (outcome, ..) = send(
-        &bench,
+        &harness,
         "from_underlay",
         "egress rules are enforced only on the sender's host",
         &inside,
     );
     assert_eq!(outcome, Outcome::Copies(0b111));
     // A broadcast frame with an endpoint's unicast IP address must not reach the other endpoints.
-    rules(&mut bench, &[ALLOW], &[ALLOW]);
+    set_rules(&mut harness, &[ALLOW], &[ALLOW]);
     for (what, somebody) in [("a namespace", API), ("a virtual machine", VM)] {
         let all = to(BROADCAST, somebody.v4, somebody.v6);
         for frame in [udp4(&WEB, &all), udp6(&WEB, &all)] {
-            expect(&bench, what, &frame, Outcome::Dropped(Reason::DestinationAddress));
+            expect(&harness, what, &frame, Outcome::Dropped(Reason::DestinationAddress));
         }
         for frame in [udp4(&DB, &all), udp6(&DB, &all)] {
-            expect_inside(&bench, what, &frame, Outcome::Dropped(Reason::DestinationAddress));
+            expect_from_tunnel(&harness, what, &frame, Outcome::Dropped(Reason::DestinationAddress));
         }
     }
-    rules(&mut bench, &[], &[]);
+    set_rules(&mut harness, &[], &[]);
     expect(
-        &bench,
+        &harness,
         "not IP, where the default is to deny",
-        &strange(&WEB, BROADCAST),
+        &non_ip_frame(&WEB, BROADCAST),
         Outcome::Dropped(Reason::EtherType),
     );
-    expect_inside(
-        &bench,
+    expect_from_tunnel(
+        &harness,
         "the same from a tunnel",
-        &strange(&DB, BROADCAST),
+        &non_ip_frame(&DB, BROADCAST),
         Outcome::Dropped(Reason::EtherType),
     );
 }
 
 #[test]
 fn broadcast_storm_is_rate_limited() {
-    let Some(mut bench) = bench() else { return };
-    flooding(&mut bench);
-    bench.exhaust(WEB.endpoint, LIMIT_BROADCAST);
+    let Some(mut harness) = flood_harness() else { return };
+    enable_flooding(&mut harness);
+    harness.exhaust(WEB.endpoint, LIMIT_BROADCAST);
     let unknown = arp(
         (WEB.mac, BROADCAST),
         ArpOperation::REQUEST,
         (WEB.mac, WEB.v4),
-        ([0; 6], NOBODY.v4),
+        ([0; 6], UNASSIGNED.v4),
     );
     let answer = arp(
         (WEB.mac, DB.mac),
@@ -126,36 +127,41 @@ fn broadcast_storm_is_rate_limited() {
     let body = neighbour(0x60, WEB.v6, &[&link_option(2, WEB.mac)]);
     let advertised = icmp6((WEB.mac, DB.mac), (WEB.v6, DB.v6), 136, &body);
     for (what, frame) in [
-        ("broadcast", udp4(&WEB, &EVERYBODY)),
-        ("not IP", strange(&WEB, BROADCAST)),
-        ("unknown unicast", udp4(&WEB, &NOBODY)),
+        ("broadcast", udp4(&WEB, &ALL_WORKLOADS)),
+        ("not IP", non_ip_frame(&WEB, BROADCAST)),
+        ("unknown unicast", udp4(&WEB, &UNASSIGNED)),
         ("an ARP request", unknown),
-        ("a neighbour solicitation", solicitation(&WEB, WEB.v6, NOBODY.v6)),
+        ("a neighbour solicitation", solicitation(&WEB, WEB.v6, UNASSIGNED.v6)),
         ("an ARP reply to a known endpoint", answer),
         ("a neighbour advertisement to a known endpoint", advertised),
     ] {
-        expect(&bench, what, &frame, Outcome::Dropped(Reason::RateLimit));
+        expect(&harness, what, &frame, Outcome::Dropped(Reason::RateLimit));
     }
-    let (outcome, ..) = send(&bench, "from_endpoint", "unicast", &udp4(&WEB, &API));
-    assert!(matches!(outcome, Outcome::One(..)), "{outcome:?}");
-    let (outcome, ..) = send(&bench, "from_endpoint", "non-IP unicast", &strange(&WEB, API.mac));
-    assert!(matches!(outcome, Outcome::One(..)), "{outcome:?}");
-    expect_inside(
-        &bench,
+    let (outcome, ..) = send(&harness, "from_endpoint", "unicast", &udp4(&WEB, &API));
+    assert!(matches!(outcome, Outcome::Unicast(..)), "{outcome:?}");
+    let (outcome, ..) = send(
+        &harness,
+        "from_endpoint",
+        "non-IP unicast",
+        &non_ip_frame(&WEB, API.mac),
+    );
+    assert!(matches!(outcome, Outcome::Unicast(..)), "{outcome:?}");
+    expect_from_tunnel(
+        &harness,
         "other senders are not limited",
-        &udp4(&DB, &EVERYBODY),
+        &udp4(&DB, &ALL_WORKLOADS),
         Outcome::Copies(0b111),
     );
 }
 
 #[test]
 fn tunnelled_bum_frames_reach_only_local_workloads() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = flood_harness() else { return };
     let all_here = Outcome::Copies(0b111);
     for (what, frame) in [
         ("IPv4", udp4(&DB, &MDNS)),
         ("IPv6", udp6(&DB, &NODES)),
-        ("not IP", strange(&DB, BROADCAST)),
+        ("not IP", non_ip_frame(&DB, BROADCAST)),
         (
             "without an address",
             icmp6((DB.mac, NODES.mac), (UNSPECIFIED, ALL_NODES), 143, &[0; 8]),
@@ -165,7 +171,7 @@ fn tunnelled_bum_frames_reach_only_local_workloads() {
             ("IPv4", Tunnel::inbound(RED).by_b(&frame)),
             ("IPv6", Tunnel::inbound(RED).by_b6(&frame)),
         ] {
-            let (outcome, out, drops) = send(&bench, "from_underlay", what, &packet);
+            let (outcome, out, drops) = send(&harness, "from_underlay", what, &packet);
             assert_eq!((&outcome, drops), (&all_here, vec![]), "{what} over {over}");
             assert_eq!(out[..frame.len()], frame, "{what} over {over}: as it was sent");
             assert!(
@@ -175,7 +181,7 @@ fn tunnelled_bum_frames_reach_only_local_workloads() {
         }
     }
     let short = ethernet(DB.mac, BROADCAST, 0x8863, &[7; 2]);
-    let (outcome, out, _) = send(&bench, "from_underlay", "short", &Tunnel::inbound(RED).by_b6(&short));
+    let (outcome, out, _) = send(&harness, "from_underlay", "short", &Tunnel::inbound(RED).by_b6(&short));
     assert_eq!((outcome, out), (all_here, [short, vec![0; 44]].concat()));
     let marked = Tunnel {
         ecn: CE,
@@ -195,35 +201,35 @@ fn tunnelled_bum_frames_reach_only_local_workloads() {
         ),
         (
             "a spanning tree BPDU",
-            Tunnel::inbound(RED).by_b(&strange(&DB, [1, 0x80, 0xc2, 0, 0, 0])),
+            Tunnel::inbound(RED).by_b(&non_ip_frame(&DB, [1, 0x80, 0xc2, 0, 0, 0])),
             Reason::Multicast,
         ),
         (
             "with a tag",
-            Tunnel::inbound(RED).by_b(&vlan(&DB, &EVERYBODY)),
+            Tunnel::inbound(RED).by_b(&vlan(&DB, &ALL_WORKLOADS)),
             Reason::EtherType,
         ),
     ] {
-        let (outcome, ..) = send(&bench, "from_underlay", what, &packet);
+        let (outcome, ..) = send(&harness, "from_underlay", what, &packet);
         assert_eq!(outcome, Outcome::Dropped(reason), "{what}");
     }
-    expect_inside(
-        &bench,
+    expect_from_tunnel(
+        &harness,
         "unknown unicast",
-        &udp4(&DB, &NOBODY),
+        &udp4(&DB, &UNASSIGNED),
         Outcome::Dropped(Reason::UnknownDestination),
     );
-    flooding(&mut bench);
-    expect_inside(
-        &bench,
+    enable_flooding(&mut harness);
+    expect_from_tunnel(
+        &harness,
         "unknown unicast, flooded",
-        &udp4(&DB, &NOBODY),
+        &udp4(&DB, &UNASSIGNED),
         Outcome::Copies(0b111),
     );
-    expect_inside(
-        &bench,
+    expect_from_tunnel(
+        &harness,
         "to an endpoint on another host",
-        &udp4(&DB, &book::LOST),
+        &udp4(&DB, &book::UNREACHABLE),
         Outcome::Dropped(Reason::NotHere),
     );
 }

@@ -2,16 +2,16 @@
 
 use datapath_common::{FLOW_FLOOD, Peer, Reason, SEGMENT_FLOOD, Segment, mapped};
 
-use crate::bench::{Bench, Context, peer_b4, peer_b6};
 use crate::book::{
     self, ALL_NODES, ALL_NODES_MAC, API, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_B, HOST_B_V4, HOST_C, MTU, RED,
     RED_DOMAIN, UNSPECIFIED, VM, WEB, Workload, member, member_host,
 };
-use crate::ear::Ear;
 use crate::fate::{DROPPED, Drops, REDIRECTED};
 use crate::frames::{Tunnel, echo4, ethernet, icmp_error, icmp6, ip4, udp4, udp4_ports, udp6, vlan};
+use crate::harness::{Context, Harness, peer_b4, peer_b6};
+use crate::sniffer::Sniffer;
 
-/// Bit masks over the flood targets of [`members`].
+/// Bit masks over the flood targets of [`set_flood_targets`].
 const ONLY_API: u64 = 0b10;
 pub(crate) const ONLY_VM: u64 = 0b100;
 pub(crate) const ONLY_B: u64 = 0b1000;
@@ -29,19 +29,19 @@ pub(crate) fn members() -> [datapath_common::FloodTarget; 5] {
     ]
 }
 
-pub(crate) fn bench() -> Option<Bench> {
-    let mut bench = Bench::new()?;
-    bench.members(RED, book::segment(RED_DOMAIN), &members()[..4]);
-    bench.members(DENIED, book::segment(DENIED_DOMAIN), &members()[..4]);
-    Some(bench)
+pub(crate) fn flood_harness() -> Option<Harness> {
+    let mut harness = Harness::new()?;
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[..4]);
+    harness.set_flood_targets(DENIED, book::segment(DENIED_DOMAIN), &members()[..4]);
+    Some(harness)
 }
 
-pub(crate) fn flooding(bench: &mut Bench) {
+pub(crate) fn enable_flooding(harness: &mut Harness) {
     let segment = Segment {
         flags: SEGMENT_FLOOD,
         ..book::segment(RED_DOMAIN)
     };
-    bench.members(RED, segment, &members()[..4]);
+    harness.set_flood_targets(RED, segment, &members()[..4]);
 }
 
 /// The outcome of a frame.
@@ -50,16 +50,21 @@ pub(crate) enum Outcome {
     /// Flooded to the targets in this bit mask.
     Copies(u64),
     /// Unicast, as this frame and with this mark.
-    One(Vec<u8>, u32),
+    Unicast(Vec<u8>, u32),
     Dropped(Reason),
 }
 
 /// Runs a program. Returns the outcome, the last copy, and any additional drops by endpoint and reason.
-pub(crate) fn send(bench: &Bench, program: &str, what: &str, frame: &[u8]) -> (Outcome, Vec<u8>, Vec<(u32, Reason)>) {
-    let before = bench.drops();
-    bench.forget_trace();
-    let (verdict, out, mark) = bench.run(program, frame, Context::default()).unwrap();
-    let changed: Drops = bench
+pub(crate) fn send(
+    harness: &Harness,
+    program: &str,
+    what: &str,
+    frame: &[u8],
+) -> (Outcome, Vec<u8>, Vec<(u32, Reason)>) {
+    let before = harness.drops();
+    harness.clear_trace();
+    let (verdict, out, mark) = harness.run(program, frame, Context::default()).unwrap();
+    let changed: Drops = harness
         .drops()
         .into_iter()
         .filter(|(key, count)| before.get(key) != Some(count))
@@ -68,10 +73,10 @@ pub(crate) fn send(bench: &Bench, program: &str, what: &str, frame: &[u8]) -> (O
         .into_keys()
         .map(|(_, endpoint, reason)| (endpoint, Reason::from_number(reason).unwrap()))
         .collect();
-    let trace = bench.trace();
+    let trace = harness.trace();
     assert_eq!(trace.fast, 0, "{what}: these frames are never cached");
     let outcome = match verdict {
-        REDIRECTED => Outcome::One(out.clone(), mark),
+        REDIRECTED => Outcome::Unicast(out.clone(), mark),
         DROPPED if trace.flags & FLOW_FLOOD != 0 => {
             assert_eq!(mark, 0, "{what}: the mark is only on copies for workloads");
             Outcome::Copies(trace.copies)
@@ -88,33 +93,33 @@ pub(crate) fn send(bench: &Bench, program: &str, what: &str, frame: &[u8]) -> (O
 }
 
 #[track_caller]
-pub(crate) fn expect(bench: &Bench, what: &str, frame: &[u8], outcome: Outcome) {
-    assert_eq!(send(bench, "from_endpoint", what, frame).0, outcome, "{what}");
+pub(crate) fn expect(harness: &Harness, what: &str, frame: &[u8], outcome: Outcome) {
+    assert_eq!(send(harness, "from_endpoint", what, frame).0, outcome, "{what}");
 }
 
 #[track_caller]
-pub(crate) fn expect_inside(bench: &Bench, what: &str, frame: &[u8], outcome: Outcome) {
+pub(crate) fn expect_from_tunnel(harness: &Harness, what: &str, frame: &[u8], outcome: Outcome) {
     let packet = Tunnel::inbound(RED).by_b(frame);
-    assert_eq!(send(bench, "from_underlay", what, &packet).0, outcome, "{what}");
+    assert_eq!(send(harness, "from_underlay", what, &packet).0, outcome, "{what}");
 }
 
 pub(crate) const fn to(mac: [u8; 6], v4: [u8; 4], v6: [u8; 16]) -> Workload {
     Workload { mac, v4, v6, ..API }
 }
 
-pub(crate) const EVERYBODY: Workload = to(BROADCAST, [255; 4], ALL_NODES);
+pub(crate) const ALL_WORKLOADS: Workload = to(BROADCAST, [255; 4], ALL_NODES);
 pub(crate) const MDNS: Workload = to([1, 0, 0x5e, 0, 0, 251], [224, 0, 0, 251], ALL_NODES);
 const SUBNET: Workload = to(BROADCAST, [10, 0, 0, 255], ALL_NODES);
 pub(crate) const NODES: Workload = to(ALL_NODES_MAC, [224, 0, 0, 1], ALL_NODES);
 
 /// A frame that is not IP.
-pub(crate) fn strange(from: &Workload, to: [u8; 6]) -> Vec<u8> {
+pub(crate) fn non_ip_frame(from: &Workload, to: [u8; 6]) -> Vec<u8> {
     ethernet(from.mac, to, 0x8863, &[9; 46])
 }
 
 /// Checks the outer headers of a VXLAN packet to host B and returns the inner frame.
 #[track_caller]
-pub(crate) fn inside_b(packet: &[u8]) -> &[u8] {
+pub(crate) fn decapsulate_for_b(packet: &[u8]) -> &[u8] {
     assert_eq!(
         (&packet[12..14], &packet[30..34]),
         (&[8, 0][..], &HOST_B_V4[..]),
@@ -133,34 +138,34 @@ pub(crate) fn inside_b(packet: &[u8]) -> &[u8] {
 
 #[test]
 fn bum_frames_reach_all_other_members() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = flood_harness() else { return };
     for (what, frame) in [
-        ("broadcast", udp4(&WEB, &EVERYBODY)),
+        ("broadcast", udp4(&WEB, &ALL_WORKLOADS)),
         ("a subnet's broadcast", udp4(&WEB, &SUBNET)),
         ("IPv4 multicast", udp4(&WEB, &MDNS)),
         ("IPv6 multicast", udp6(&WEB, &NODES)),
-        ("a ping to all", echo4(&WEB, &EVERYBODY, 8, 1)),
+        ("a ping to all", echo4(&WEB, &ALL_WORKLOADS, 8, 1)),
         (
             "a listener report of a host without an address",
             icmp6((WEB.mac, NODES.mac), (UNSPECIFIED, ALL_NODES), 143, &[0; 8]),
         ),
-        ("PPPoE discovery", strange(&WEB, BROADCAST)),
+        ("PPPoE discovery", non_ip_frame(&WEB, BROADCAST)),
         ("IEEE 802.3", ethernet(WEB.mac, BROADCAST, 46, &[1; 46])),
     ] {
         for again in [false, true] {
-            let (outcome, out, drops) = send(&bench, "from_endpoint", what, &frame);
+            let (outcome, out, drops) = send(&harness, "from_endpoint", what, &frame);
             assert_eq!((outcome, drops), (Outcome::Copies(ALL), vec![]), "{what}, {again}");
-            assert_eq!(inside_b(&out), frame, "{what}: as host B gets it");
+            assert_eq!(decapsulate_for_b(&out), frame, "{what}: as host B gets it");
         }
     }
 }
 
 #[test]
 fn flooded_copies_are_unmodified() {
-    let Some(mut bench) = bench() else { return };
-    bench.members(RED, book::segment(RED_DOMAIN), &members());
-    bench.peer(HOST_C, peer_b6());
-    let ear = Ear::new();
+    let Some(mut harness) = flood_harness() else { return };
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members());
+    harness.peer(HOST_C, peer_b6());
+    let sniffer = Sniffer::new();
     let mark = b"a frame of which there are copies".as_slice();
     for (what, frame) in [
         ("IP", udp4_ports(&WEB, &MDNS, (1, 2), mark)),
@@ -169,35 +174,35 @@ fn flooded_copies_are_unmodified() {
             ethernet(WEB.mac, BROADCAST, 0x8863, &[mark, &[1; 20]].concat()),
         ),
     ] {
-        expect(&bench, what, &frame, Outcome::Copies(ALL | 0b1_0000));
-        let copies = ear.heard(mark);
+        expect(&harness, what, &frame, Outcome::Copies(ALL | 0b1_0000));
+        let copies = sniffer.frames_containing(mark);
         assert_eq!(copies.len(), 4, "{what}");
         assert_eq!((&copies[0], &copies[1]), (&frame, &frame), "{what}: for workloads");
-        assert_eq!(inside_b(&copies[2]), frame, "{what}: for host B");
+        assert_eq!(decapsulate_for_b(&copies[2]), frame, "{what}: for host B");
         assert_eq!(copies[3][70..], frame, "{what}: for host C");
         assert_eq!(copies[3][12..14], [0x86, 0xdd], "{what}: for host C");
     }
     let inner = udp4_ports(&DB, &MDNS, (1, 2), mark);
-    expect_inside(&bench, "out of a tunnel", &inner, Outcome::Copies(0b111));
-    assert_eq!(ear.heard(mark), vec![inner; 3]);
+    expect_from_tunnel(&harness, "out of a tunnel", &inner, Outcome::Copies(0b111));
+    assert_eq!(sniffer.frames_containing(mark), vec![inner; 3]);
 }
 
 #[test]
 fn flooding_reaches_ipv4_and_ipv6_peers() {
-    let Some(mut bench) = bench() else { return };
-    bench.members(RED, book::segment(RED_DOMAIN), &members());
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "one without a route", &udp4(&WEB, &MDNS));
+    let Some(mut harness) = flood_harness() else { return };
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members());
+    let (outcome, _, drops) = send(&harness, "from_endpoint", "one without a route", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(ALL), vec![(WEB.endpoint, Reason::NoRoute)])
     );
-    bench.peer(HOST_C, peer_b6());
+    harness.peer(HOST_C, peer_b6());
     for (what, frame) in [
         ("IPv4", udp4(&WEB, &MDNS)),
         ("IPv6", udp6(&WEB, &NODES)),
-        ("not IP", strange(&WEB, BROADCAST)),
+        ("not IP", non_ip_frame(&WEB, BROADCAST)),
     ] {
-        let (outcome, out, drops) = send(&bench, "from_endpoint", what, &frame);
+        let (outcome, out, drops) = send(&harness, "from_endpoint", what, &frame);
         assert_eq!((outcome, drops), (Outcome::Copies(ALL | 0b1_0000), vec![]), "{what}");
         let sent = Tunnel {
             link: (book::HERE_MAC, book::NEXT_HOP_MAC),
@@ -212,12 +217,12 @@ fn flooding_reaches_ipv4_and_ipv6_peers() {
             "{what}: the last copy is host C's"
         );
     }
-    bench.peer(HOST_B, peer_b6());
-    let (outcome, out, _) = send(&bench, "from_endpoint", "only IPv6", &strange(&WEB, BROADCAST));
+    harness.peer(HOST_B, peer_b6());
+    let (outcome, out, _) = send(&harness, "from_endpoint", "only IPv6", &non_ip_frame(&WEB, BROADCAST));
     assert_eq!((outcome, out.len()), (Outcome::Copies(ALL | 0b1_0000), 60 + 70));
     let unresolved = Peer { flags: 0, ..peer_b4() };
-    bench.peer(HOST_B, unresolved);
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "no neighbour", &udp4(&WEB, &MDNS));
+    harness.peer(HOST_B, unresolved);
+    let (outcome, _, drops) = send(&harness, "from_endpoint", "no neighbour", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(HERE | 0b1_0000), vec![(WEB.endpoint, Reason::NoRoute)])
@@ -226,7 +231,7 @@ fn flooding_reaches_ipv4_and_ipv6_peers() {
 
 #[test]
 fn invalid_or_undeliverable_bum_frames_are_dropped() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = flood_harness() else { return };
     let source = Workload { v4: MDNS.v4, ..WEB };
     let asked = udp4_ports(&DB, &WEB, (53, 40_000), b"!");
     let error = icmp_error(&asked, Some(mapped(WEB.v4)), (3, 3), 0);
@@ -251,7 +256,7 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
         ("from a group", udp4(&source, &MDNS), Reason::SourceAddress),
         (
             "from no address",
-            udp4(&Workload { v4: [0; 4], ..WEB }, &EVERYBODY),
+            udp4(&Workload { v4: [0; 4], ..WEB }, &ALL_WORKLOADS),
             Reason::SourceAddress,
         ),
         (
@@ -284,7 +289,7 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
             udp4(&WEB, &to(API.mac, [224, 0, 0, 1], ALL_NODES)),
             Reason::Martian,
         ),
-        ("with a tag", vlan(&WEB, &EVERYBODY), Reason::EtherType),
+        ("with a tag", vlan(&WEB, &ALL_WORKLOADS), Reason::EtherType),
         ("an ICMP error", error, Reason::Unrelated),
         (
             "above the segment's MTU",
@@ -297,27 +302,32 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
             Reason::Mtu,
         ),
     ] {
-        expect(&bench, what, &frame, Outcome::Dropped(reason));
+        expect(&harness, what, &frame, Outcome::Dropped(reason));
     }
     let whole = ip4(&WEB, &MDNS, 17, 0, &vec![0; MTU as usize - 20]);
-    expect(&bench, "exactly the segment's MTU", &whole, Outcome::Copies(ALL));
-    bench.peer(
+    expect(&harness, "exactly the segment's MTU", &whole, Outcome::Copies(ALL));
+    harness.peer(
         HOST_B,
         Peer {
             mtu: MTU + 49,
             ..peer_b4()
         },
     );
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "above the path MTU", &whole);
+    let (outcome, _, drops) = send(&harness, "from_endpoint", "above the path MTU", &whole);
     assert_eq!(
         (outcome, drops),
         (Outcome::Copies(HERE), vec![(WEB.endpoint, Reason::Mtu)])
     );
 
-    bench.members(RED, book::segment(RED_DOMAIN), &members()[..1]);
-    expect(&bench, "alone", &udp4(&WEB, &MDNS), Outcome::Dropped(Reason::Multicast));
-    bench.members(RED, book::segment(RED_DOMAIN), &members()[4..]);
-    let (outcome, _, drops) = send(&bench, "from_endpoint", "without a route", &udp4(&WEB, &MDNS));
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[..1]);
+    expect(
+        &harness,
+        "alone",
+        &udp4(&WEB, &MDNS),
+        Outcome::Dropped(Reason::Multicast),
+    );
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[4..]);
+    let (outcome, _, drops) = send(&harness, "from_endpoint", "without a route", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
         (
@@ -325,9 +335,9 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
             vec![(WEB.endpoint, Reason::NoRoute)]
         )
     );
-    bench.segment(RED, book::segment(RED_DOMAIN));
+    harness.segment(RED, book::segment(RED_DOMAIN));
     expect(
-        &bench,
+        &harness,
         "without a set",
         &udp4(&WEB, &MDNS),
         Outcome::Dropped(Reason::Multicast),

@@ -2,20 +2,20 @@
 
 use datapath_common::{ConnectionKey, FLOW_ENCAPSULATE, Flow, Peer, Reason, Station, StationKey, TELL, mapped, slot};
 
-use crate::bench::{Bench, Context, peer_b4, peer_b6};
-use crate::book::{self, API, DB, HERE_V4, HOST_C_V4, LOST, MTU, RED, RED_DOMAIN, VM, WEB, Workload};
+use crate::book::{self, API, DB, HERE_V4, HOST_C_V4, MTU, RED, RED_DOMAIN, UNREACHABLE, VM, WEB, Workload};
 use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
 use crate::frames::{CE, ECT_0, Tunnel, echo4, echo6, ip4, sctp4, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
+use crate::harness::{Context, Harness, peer_b4, peer_b6};
 
 const IN: fn(u32) -> Tunnel = Tunnel::inbound;
 
 #[test]
 fn second_local_packet_takes_fast_path() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     for ends in [(mapped(WEB.v4), mapped(API.v4)), (WEB.v6, API.v6)] {
-        bench.establish(ends, (40_001, 80));
+        harness.establish(ends, (40_001, 80));
     }
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![
             ("UDP", udp4(&WEB, &API), to_namespace(&udp4(&WEB, &API))),
@@ -49,9 +49,9 @@ fn second_local_packet_takes_fast_path() {
 
 #[test]
 fn second_packet_from_tunnel_takes_fast_path() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let ecn = |ecn| ip4(&DB, &API, 17, ecn, &udp4(&DB, &API)[34..]);
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![
             (
@@ -67,7 +67,7 @@ fn second_packet_from_tunnel_takes_fast_path() {
             ),
         ],
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
@@ -86,17 +86,19 @@ fn second_packet_from_tunnel_takes_fast_path() {
 
 #[test]
 fn second_packet_into_tunnel_takes_fast_path() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
-        bench.forget_flows();
-        bench.peer(book::HOST_B, peer);
+        harness.clear_flows();
+        harness.peer(book::HOST_B, peer);
         let mut sent = Vec::new();
         for fast in [0, 1] {
-            let fate = bench.fate("from_endpoint", what, &udp4(&WEB, &DB), Context::default());
-            let Fate::Redirected(frame, 0) = fate else {
-                panic!("{what}: {fate:?}");
+            let outcome = harness.fate("from_endpoint", what, &udp4(&WEB, &DB), Context::default());
+            let Fate::Redirected(frame, 0) = outcome else {
+                panic!("{what}: {outcome:?}");
             };
-            let trace = bench.trace();
+            let trace = harness.trace();
             assert_eq!(
                 (trace.fast, trace.flags & FLOW_ENCAPSULATE, trace.peer, trace.vni),
                 (fast, FLOW_ENCAPSULATE, book::HOST_B, RED),
@@ -106,8 +108,8 @@ fn second_packet_into_tunnel_takes_fast_path() {
             sent.push(frame);
         }
         assert_eq!(sent[0], sent[1], "{what}: both paths produce the same frame");
-        bench.peer(book::HOST_B, Peer { ifindex: 0, ..peer });
-        bench.table(
+        harness.peer(book::HOST_B, Peer { ifindex: 0, ..peer });
+        harness.table(
             "from_endpoint",
             vec![("the route is gone", udp4(&WEB, &DB), dropped(Reason::NoRoute))],
         );
@@ -116,7 +118,9 @@ fn second_packet_into_tunnel_takes_fast_path() {
 
 #[test]
 fn special_and_dropped_packets_are_not_cached() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let mut first = udp4_ports(&WEB, &API, (9, 9), &[7; 64]);
     first[20] = 0x20;
     let mut options = ip4(&WEB, &API, 47, 0, &[1; 12]);
@@ -149,16 +153,20 @@ fn special_and_dropped_packets_are_not_cached() {
         ),
     ] {
         for _ in 0..2 {
-            let fate = bench.fate("from_endpoint", what, &frame, Context::default());
-            assert_eq!(fate, to_namespace(&frame), "{what}");
-            assert_eq!(bench.trace().fast, 0, "{what}");
+            let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
+            assert_eq!(outcome, to_namespace(&frame), "{what}");
+            assert_eq!(harness.trace().fast, 0, "{what}");
         }
-        assert_eq!(bench.flows(), 0, "{what}");
+        assert_eq!(harness.flows(), 0, "{what}");
     }
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
-            ("a drop", udp4(&WEB, &book::NOBODY), dropped(Reason::UnknownDestination)),
+            (
+                "a drop",
+                udp4(&WEB, &book::UNASSIGNED),
+                dropped(Reason::UnknownDestination),
+            ),
             (
                 "a reset without a connection",
                 tcp4_flags(&WEB, &VM, 0x04),
@@ -166,46 +174,46 @@ fn special_and_dropped_packets_are_not_cached() {
             ),
         ],
     );
-    assert_eq!(bench.flows(), 0);
+    assert_eq!(harness.flows(), 0);
 }
 
 #[test]
 fn generation_bump_invalidates_flow() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let (out, inward) = (udp4(&WEB, &API), IN(RED).by_b(&udp4(&DB, &API)));
     let red = |workload: Workload| slot::station(RED, workload.mac);
     for (program, frame, source) in [("from_endpoint", &out, red(WEB)), ("from_underlay", &inward, red(DB))] {
-        let fast = |bench: &Bench| {
-            let fate = bench.fate(program, "a packet", frame, Context::default());
-            assert!(matches!(fate, Fate::Redirected(..)), "{fate:?}");
-            bench.trace().fast
+        let fast = |harness: &Harness| {
+            let outcome = harness.fate(program, "a packet", frame, Context::default());
+            assert!(matches!(outcome, Fate::Redirected(..)), "{outcome:?}");
+            harness.trace().fast
         };
-        fast(&bench);
+        fast(&harness);
         for (what, slot) in [
             ("sender", source),
             ("receiver", red(API)),
             ("domain", slot::domain(RED_DOMAIN)),
         ] {
-            assert_eq!(fast(&bench), 1, "{program}: before the {what}'s change");
-            bench.bump(slot);
-            assert_eq!(fast(&bench), 0, "{program}: after the {what}'s change");
+            assert_eq!(fast(&harness), 1, "{program}: before the {what}'s change");
+            harness.bump_generation(slot);
+            assert_eq!(fast(&harness), 0, "{program}: after the {what}'s change");
         }
-        assert_eq!(fast(&bench), 1);
-        bench.bump(red(VM));
-        assert_eq!(fast(&bench), 1, "{program}: an unrelated endpoint's change");
+        assert_eq!(fast(&harness), 1);
+        harness.bump_generation(red(VM));
+        assert_eq!(fast(&harness), 1, "{program}: an unrelated endpoint's change");
     }
 }
 
 #[test]
 fn similar_packet_does_not_match_cached_flow() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
+    harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let other = |workload: Workload| Workload {
         mac: workload.mac,
         ..API
     };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -215,7 +223,7 @@ fn similar_packet_does_not_match_cached_flow() {
             ),
             (
                 "to nobody's MAC",
-                udp4(&WEB, &other(book::NOBODY)),
+                udp4(&WEB, &other(book::UNASSIGNED)),
                 dropped(Reason::UnknownDestination),
             ),
             (
@@ -226,12 +234,12 @@ fn similar_packet_does_not_match_cached_flow() {
         ],
     );
     let inner = udp4(&DB, &API);
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("the flow", IN(RED).by_b(&inner), to_namespace(&inner))],
     );
     let red = |reason| Fate::Dropped(reason, RED_DOMAIN, 0);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
@@ -246,7 +254,13 @@ fn similar_packet_does_not_match_cached_flow() {
             ),
             (
                 "from another MAC",
-                IN(RED).by_b(&udp4(&Workload { mac: LOST.mac, ..DB }, &API)),
+                IN(RED).by_b(&udp4(
+                    &Workload {
+                        mac: UNREACHABLE.mac,
+                        ..DB
+                    },
+                    &API,
+                )),
                 red(Reason::WrongVtep),
             ),
             (
@@ -260,13 +274,13 @@ fn similar_packet_does_not_match_cached_flow() {
 
 #[test]
 fn fast_path_enforces_mtu() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![("it fits", sized(MTU), to_namespace(&sized(MTU)))],
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -281,9 +295,9 @@ fn fast_path_enforces_mtu() {
 
 #[test]
 fn cached_flow_refreshes_its_connection_and_ends_with_it() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
+    harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let tuple = ConnectionKey {
         domain: RED_DOMAIN,
         ports: 40_000 << 16 | 53,
@@ -291,55 +305,55 @@ fn cached_flow_refreshes_its_connection_and_ends_with_it() {
         source: mapped(WEB.v4),
         destination: mapped(API.v4),
     };
-    let mut connection = bench.connection(tuple).expect("it is half open");
+    let mut connection = harness.connection(tuple).expect("it is half open");
     connection.seen = connection.seen.wrapping_sub(1);
-    bench.put_half_open(tuple, connection);
-    let age = |bench: &mut Bench| {
-        bench.change_flows(|flow: &mut Flow| flow.told -= TELL);
+    harness.put_half_open(tuple, connection);
+    let age = |harness: &mut Harness| {
+        harness.change_flows(|flow: &mut Flow| flow.told -= TELL);
     };
-    age(&mut bench);
-    let fate = bench.fate("from_endpoint", "the refresh", &frame, Context::default());
-    assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 1));
-    let told = bench.connection(tuple).expect("it is still there");
-    assert!(told.seen > connection.seen, "{told:?} after {connection:?}");
+    age(&mut harness);
+    let outcome = harness.fate("from_endpoint", "the refresh", &frame, Context::default());
+    assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 1));
+    let refreshed = harness.connection(tuple).expect("it is still there");
+    assert!(refreshed.seen > connection.seen, "{refreshed:?} after {connection:?}");
 
-    let is_asked = |bench: &mut Bench| {
-        bench.remove_connection(tuple);
-        let fate = bench.fate("from_endpoint", "before the next refresh", &frame, Context::default());
-        assert_eq!(fate, to_namespace(&frame));
-        bench.trace().fast == 0
+    let is_asked = |harness: &mut Harness| {
+        harness.remove_connection(tuple);
+        let outcome = harness.fate("from_endpoint", "before the next refresh", &frame, Context::default());
+        assert_eq!(outcome, to_namespace(&frame));
+        harness.trace().fast == 0
     };
     // A slow machine may need several tries to send a packet in the same clock tick as the last conntrack refresh.
     assert!(
-        (0..20).any(|_| !is_asked(&mut bench)),
+        (0..20).any(|_| !is_asked(&mut harness)),
         "every packet looked up the connection"
     );
-    age(&mut bench);
-    let fate = bench.fate(
+    age(&mut harness);
+    let outcome = harness.fate(
         "from_endpoint",
         "after the connection is removed",
         &frame,
         Context::default(),
     );
-    assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0));
-    assert!(bench.connection(tuple).is_some(), "the packet opened another one");
+    assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 0));
+    assert!(harness.connection(tuple).is_some(), "the packet opened another one");
 }
 
 #[test]
 fn only_cached_flows_pass_without_slow_path() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
-    bench.clear_slot(datapath_common::SLOT_SLOW_ENDPOINT);
-    bench.clear_slot(datapath_common::SLOT_SLOW_UNDERLAY);
-    bench.table(
+    harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
+    harness.clear_slot(datapath_common::SLOT_SLOW_ENDPOINT);
+    harness.clear_slot(datapath_common::SLOT_SLOW_UNDERLAY);
+    harness.table(
         "from_endpoint",
         vec![
             ("a cached flow", frame.clone(), to_namespace(&frame)),
             ("an uncached flow", udp4(&WEB, &VM), dropped(Reason::NoProgram)),
         ],
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![(
             "an uncached flow",
@@ -351,9 +365,9 @@ fn only_cached_flows_pass_without_slow_path() {
 
 #[test]
 fn cached_flow_follows_moved_fdb_entry() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
+    harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let key = StationKey {
         vni: RED,
         mac: API.mac,
@@ -369,12 +383,12 @@ fn cached_flow_follows_moved_fdb_entry() {
         zero: 0,
         groups: [0; 4],
     };
-    bench.put("STATIONS", key, there);
-    bench.bump(slot);
-    let fate = bench.fate("from_endpoint", "it moved", &frame, Context::default());
-    let Fate::Redirected(sent, 0) = fate else {
-        panic!("{fate:?}")
+    harness.put("STATIONS", key, there);
+    harness.bump_generation(slot);
+    let outcome = harness.fate("from_endpoint", "it moved", &frame, Context::default());
+    let Fate::Redirected(sent, 0) = outcome else {
+        panic!("{outcome:?}")
     };
     assert_eq!(sent.len(), frame.len() + 50);
-    assert_eq!((bench.trace().fast, bench.trace().peer), (0, book::HOST_B));
+    assert_eq!((harness.trace().fast, harness.trace().peer), (0, book::HOST_B));
 }

@@ -214,11 +214,11 @@ pub(crate) fn solicitation(from: &Workload, source: [u8; 16], target: [u8; 16]) 
 }
 
 /// The advertisement that answers a solicitation that `asker` sent from `source`.
-pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], asker: &Workload, source: [u8; 16]) -> Vec<u8> {
+pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], requester: &Workload, source: [u8; 16]) -> Vec<u8> {
     let (mac, destination, flags) = if source == UNSPECIFIED {
         (ALL_NODES_MAC, ALL_NODES, 0x20)
     } else {
-        (asker.mac, source, 0x60)
+        (requester.mac, source, 0x60)
     };
     let body = neighbour(flags, target, &[&link_option(2, owner.mac)]);
     icmp6((owner.mac, mac), (target, destination), 136, &body)
@@ -226,8 +226,8 @@ pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], asker: &Workload
 
 /// The ICMP error about `frame`, addressed to its sender. The source is `router`, or else the frame's destination.
 /// `says` is the type and code, and `rest` the header's second word.
-pub(crate) fn icmp_error(frame: &[u8], router: Option<Address>, says: (u8, u8), rest: u32) -> Vec<u8> {
-    let (kind, code) = says;
+pub(crate) fn icmp_error(frame: &[u8], router: Option<Address>, type_code: (u8, u8), rest: u32) -> Vec<u8> {
+    let (kind, code) = type_code;
     let (destination, source) = (frame[..6].try_into().unwrap(), frame[6..12].try_into().unwrap());
     let packet = &frame[14..];
     if frame[12..14] == [0x08, 0] {
@@ -295,13 +295,13 @@ pub(crate) struct Tunnel {
 
 /// A tunnel with a custom first header word and options, as Geneve needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Special<'a> {
+pub(crate) struct CustomTunnel<'a> {
     tunnel: Tunnel,
     header: [u8; 4],
     options: &'a [u8],
 }
 
-impl Special<'_> {
+impl CustomTunnel<'_> {
     fn payload(self, inner: &[u8]) -> Vec<u8> {
         let mut payload = self.tunnel.payload(&[self.options, inner].concat());
         payload[8..12].copy_from_slice(&self.header);
@@ -326,8 +326,8 @@ impl Special<'_> {
 
 impl Tunnel {
     /// Overrides the tunnel header's first word and adds options.
-    pub(crate) fn with(self, header: [u8; 4], options: &[u8]) -> Special<'_> {
-        Special {
+    pub(crate) fn with(self, header: [u8; 4], options: &[u8]) -> CustomTunnel<'_> {
+        CustomTunnel {
             tunnel: self,
             header,
             options,

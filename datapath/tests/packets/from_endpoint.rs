@@ -2,23 +2,23 @@
 
 use datapath_common::{Port, Reason, Settings};
 
-use crate::bench::{Bench, Context};
 use crate::book::{
-    self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BLUE_ONLY, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_SIDE, LOST, MTU,
-    NOBODY, RED, RED_DOMAIN, UNSPECIFIED, UNUSED_VNI, VM, WEB, Workload, link_local,
+    self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BLUE_ONLY, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_SIDE, MTU, RED,
+    RED_DOMAIN, UNASSIGNED, UNREACHABLE, UNSPECIFIED, UNUSED_VNI, VM, WEB, Workload, link_local,
 };
 use crate::fate::{Fate, dropped, to_host_side, to_namespace, too_big};
 use crate::frames::{icmp6, ip4, ip6, tcp4, udp4, udp4_ports, udp6, udp6_ports, vlan};
+use crate::harness::{Context, Harness};
 
 #[test]
 fn packets_reach_local_workloads() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let own_link_local = Workload {
         v6: link_local(WEB.mac),
         ..WEB
     };
     let padded = [udp4(&WEB, &API), vec![0; 20]].concat();
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("IPv4 to a namespace", udp4(&WEB, &API), to_namespace(&udp4(&WEB, &API))),
@@ -52,11 +52,13 @@ fn packets_reach_local_workloads() {
 
 #[test]
 fn addresses_are_resolved_per_segment() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.station(BLUE, WEB);
-    bench.port(Some(book::port(BLUE, BLUE_DOMAIN)));
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.station(BLUE, WEB);
+    harness.port(Some(book::port(BLUE, BLUE_DOMAIN)));
     let nowhere = |reason| Fate::Dropped(reason, BLUE_DOMAIN, WEB.endpoint);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -75,7 +77,7 @@ fn addresses_are_resolved_per_segment() {
 
 #[test]
 fn spoofed_sources_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let rows = |what, from: Workload, reason| {
         vec![
             (what, udp4(&from, &API), dropped(reason)),
@@ -96,7 +98,7 @@ fn spoofed_sources_are_dropped() {
         v6: UNSPECIFIED,
         ..WEB
     };
-    bench.table(
+    harness.table(
         "from_endpoint",
         rows(
             "somebody else's MAC",
@@ -104,24 +106,27 @@ fn spoofed_sources_are_dropped() {
             Reason::SourceMac,
         ),
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         rows("a group's MAC", Workload { mac: BROADCAST, ..WEB }, Reason::SourceMac),
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         rows("somebody else's address", as_db, Reason::SourceAddress),
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         rows(
             "nobody's address",
-            Workload { mac: WEB.mac, ..NOBODY },
+            Workload {
+                mac: WEB.mac,
+                ..UNASSIGNED
+            },
             Reason::SourceAddress,
         ),
     );
-    bench.table("from_endpoint", rows("no address", nameless, Reason::SourceAddress));
-    bench.table(
+    harness.table("from_endpoint", rows("no address", nameless, Reason::SourceAddress));
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -155,7 +160,9 @@ fn spoofed_sources_are_dropped() {
 
 #[test]
 fn invalid_destinations_are_dropped() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let host = Workload { mac: HOST_SIDE, ..API };
     let all = Workload {
         mac: BROADCAST,
@@ -169,7 +176,7 @@ fn invalid_destinations_are_dropped() {
         v6: book::ALL_NODES,
         ..API
     };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -184,7 +191,7 @@ fn invalid_destinations_are_dropped() {
             ),
             (
                 "an unknown MAC address",
-                udp4(&WEB, &NOBODY),
+                udp4(&WEB, &UNASSIGNED),
                 dropped(Reason::UnknownDestination),
             ),
             (
@@ -200,7 +207,11 @@ fn invalid_destinations_are_dropped() {
             ),
             ("all, IPv4", udp4(&WEB, &all), dropped(Reason::Multicast)),
             ("a group, IPv6", udp6(&WEB, &group), dropped(Reason::Multicast)),
-            ("a host without a route", udp4(&WEB, &LOST), dropped(Reason::NoRoute)),
+            (
+                "a host without a route",
+                udp4(&WEB, &UNREACHABLE),
+                dropped(Reason::NoRoute),
+            ),
             (
                 "a DHCP client",
                 udp4_ports(&WEB, &API, (67, 68), b"offer"),
@@ -218,12 +229,12 @@ fn invalid_destinations_are_dropped() {
             ),
         ],
     );
-    bench.port(Some(Port {
+    harness.port(Some(Port {
         host_mac: [0; 6],
         ..book::port(RED, RED_DOMAIN)
     }));
     let zero = Workload { mac: [0; 6], ..API };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![(
             "a tap's host side has no MAC to reach",
@@ -235,10 +246,12 @@ fn invalid_destinations_are_dropped() {
 
 #[test]
 fn default_deny_and_missing_entries_drop_packets() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.port(Some(book::port(DENIED, DENIED_DOMAIN)));
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.port(Some(book::port(DENIED, DENIED_DOMAIN)));
     let denied = |reason| Fate::Dropped(reason, DENIED_DOMAIN, WEB.endpoint);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("denied by default, here", udp4(&WEB, &API), denied(Reason::Policy)),
@@ -249,28 +262,33 @@ fn default_deny_and_missing_entries_drop_packets() {
             ),
             (
                 "an unknown destination is checked before the policy",
-                udp4(&WEB, &NOBODY),
+                udp4(&WEB, &UNASSIGNED),
                 denied(Reason::UnknownDestination),
             ),
         ],
     );
-    bench.port(Some(book::port(UNUSED_VNI, RED_DOMAIN)));
-    bench.table(
+    harness.port(Some(book::port(UNUSED_VNI, RED_DOMAIN)));
+    harness.table(
         "from_endpoint",
         vec![("its segment is gone", udp4(&WEB, &API), dropped(Reason::UnknownVni))],
     );
-    bench.port(None);
-    let nobody = Fate::Dropped(Reason::UnknownPort, 0, 0);
-    bench.table("from_endpoint", vec![("its port is gone", udp4(&WEB, &API), nobody)]);
+    harness.port(None);
+    let unknown_port = Fate::Dropped(Reason::UnknownPort, 0, 0);
+    harness.table(
+        "from_endpoint",
+        vec![("its port is gone", udp4(&WEB, &API), unknown_port)],
+    );
 }
 
 #[test]
 fn segment_mtu_is_enforced() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
     let too_big = |frame: &[u8]| too_big(frame, MTU);
     let sized6 = |length: u32| udp6_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 48]);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("IPv4 of the MTU", sized(MTU), to_namespace(&sized(MTU))),
@@ -284,36 +302,36 @@ fn segment_mtu_is_enforced() {
         segment,
         ..Context::default()
     };
-    let fate = bench.fate(
+    let outcome = harness.fate(
         "from_endpoint",
         "a GSO packet whose segments fit",
         &large,
         segmented(MTU - 40),
     );
-    assert_eq!(fate, to_namespace(&large));
-    let fate = bench.fate(
+    assert_eq!(outcome, to_namespace(&large));
+    let outcome = harness.fate(
         "from_endpoint",
         "a GSO packet whose segments are too large",
         &large,
         segmented(MTU - 39),
     );
-    assert_eq!(fate, too_big(&large));
-    bench.settings(Settings {
+    assert_eq!(outcome, too_big(&large));
+    harness.settings(Settings {
         mark: 7,
         ..book::settings()
     });
-    let fate = bench.fate(
+    let outcome = harness.fate(
         "from_endpoint",
         "a GSO packet to a tap",
         &tcp4(&WEB, &VM, &[7; 3000]),
         segmented(1000),
     );
-    assert_eq!(fate, Fate::Redirected(tcp4(&WEB, &VM, &[7; 3000]), 7));
+    assert_eq!(outcome, Fate::Redirected(tcp4(&WEB, &VM, &[7; 3000]), 7));
 }
 
 #[test]
 fn malformed_headers_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let broken = |frame: Vec<u8>, offset: usize, value: u8| {
         let mut frame = frame;
         frame[offset] = value;
@@ -327,7 +345,7 @@ fn malformed_headers_are_dropped() {
         chain
     };
     let walked = ip6(&WEB, &API, 60, 0, &chain(8));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (

@@ -2,16 +2,16 @@
 
 use datapath_common::{Reason, Settings};
 
-use crate::bench::Bench;
 use crate::book::{
     self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, DENIED, DENIED_DOMAIN, HERE_V4, HERE_V6, HOST_B_V6,
-    HOST_C_V4, LOST, NOBODY, RED, RED_DOMAIN, STRANGER_V4, STRANGER_V6, UNUSED_VNI, VM, WEB, Workload,
+    HOST_C_V4, RED, RED_DOMAIN, STRANGER_V4, STRANGER_V6, UNASSIGNED, UNREACHABLE, UNUSED_VNI, VM, WEB, Workload,
 };
 use crate::fate::{Fate, other_family, to_host_side, to_namespace};
 use crate::frames::{
     CE, ECT_0, ECT_1, NOT_ECT, Tunnel, ethernet, icmp6, ip4, ip6, neighbour, solicitation, udp4, udp4_ports, udp6,
     udp6_ports, vlan,
 };
+use crate::harness::Harness;
 
 const IN: fn(u32) -> Tunnel = Tunnel::inbound;
 
@@ -19,13 +19,13 @@ fn red(reason: Reason) -> Fate {
     Fate::Dropped(reason, RED_DOMAIN, 0)
 }
 
-fn nobody(reason: Reason) -> Fate {
+fn unattributed(reason: Reason) -> Fate {
     Fate::Dropped(reason, 0, 0)
 }
 
 #[test]
 fn tunnel_packets_reach_local_workloads() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let families = [
         (
             "IPv4",
@@ -39,7 +39,7 @@ fn tunnel_packets_reach_local_workloads() {
         let (namespace, tap) = (inner(&DB, &API), inner(&DB, &VM));
         let padded = [inner(&DB, &API), vec![0; 9]].concat();
         println!("{family} inside");
-        bench.table(
+        harness.table(
             "from_underlay",
             vec![
                 ("over IPv4 to a namespace", IN(RED).by_b(&namespace), over4(&namespace)),
@@ -60,15 +60,17 @@ fn tunnel_packets_reach_local_workloads() {
 
 #[test]
 fn mixed_ip_versions_work_without_decap_l3() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.settings(Settings {
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.settings(Settings {
         kernel: 0,
         ..book::settings()
     });
     let (four, six) = (udp4(&DB, &API), udp6(&DB, &API));
     let short = udp4_ports(&DB, &API, (1, 2), b"x");
     let short_padded = [short.clone(), vec![0; 60 - short.len()]].concat();
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("IPv4 in IPv4", IN(RED).by_b(&four), to_namespace(&four)),
@@ -94,7 +96,9 @@ fn mixed_ip_versions_work_without_decap_l3() {
 
 #[test]
 fn non_tunnel_traffic_passes_to_the_host() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let inner = udp4(&DB, &API);
     let host_b = Workload {
         v4: book::HOST_B_V4,
@@ -110,7 +114,7 @@ fn non_tunnel_traffic_passes_to_the_host() {
     later[20..22].copy_from_slice(&[0, 5]);
     let mut behind_options = vec![17, 0, 1, 4, 0, 0, 0, 0];
     behind_options.extend_from_slice(&IN(RED).by_b6(&inner)[54..]);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
@@ -161,12 +165,12 @@ fn non_tunnel_traffic_passes_to_the_host() {
             ),
         ],
     );
-    bench.settings(Settings {
+    harness.settings(Settings {
         ipv4: [0; 16],
         ipv6: [0; 16],
         ..book::settings()
     });
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("we have no IPv4 address", IN(RED).by_b(&inner), Fate::Passed),
@@ -182,23 +186,23 @@ fn non_tunnel_traffic_passes_to_the_host() {
 
 #[test]
 fn invalid_outer_headers_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let mut short = IN(RED).by_b(&inner);
     short[39] = 12;
     short[38] = 0;
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
                 "from a stranger",
                 IN(RED).over4(STRANGER_V4, HERE_V4, &inner),
-                nobody(Reason::UnknownVtep),
+                unattributed(Reason::UnknownVtep),
             ),
             (
                 "from a stranger over IPv6",
                 IN(RED).over6(STRANGER_V6, HERE_V6, &inner),
-                nobody(Reason::UnknownVtep),
+                unattributed(Reason::UnknownVtep),
             ),
             (
                 "in fragments",
@@ -207,25 +211,29 @@ fn invalid_outer_headers_are_dropped() {
                     ..IN(RED)
                 }
                 .by_b(&inner),
-                nobody(Reason::OuterFragment),
+                unattributed(Reason::OuterFragment),
             ),
             (
                 "without the I flag",
                 Tunnel { flags: 0, ..IN(RED) }.by_b(&inner),
-                nobody(Reason::VxlanFlags),
+                unattributed(Reason::VxlanFlags),
             ),
             (
                 "with other flags only",
                 Tunnel { flags: 0xf7, ..IN(RED) }.by_b(&inner),
-                nobody(Reason::VxlanFlags),
+                unattributed(Reason::VxlanFlags),
             ),
             (
                 "of a VNI not in use",
                 IN(UNUSED_VNI).by_b(&inner),
-                nobody(Reason::UnknownVni),
+                unattributed(Reason::UnknownVni),
             ),
-            ("of VNI 0", IN(0).by_b(&inner), nobody(Reason::UnknownVni)),
-            ("a UDP length that ends in VXLAN", short, nobody(Reason::Truncated)),
+            ("of VNI 0", IN(0).by_b(&inner), unattributed(Reason::UnknownVni)),
+            (
+                "a UDP length that ends in VXLAN",
+                short,
+                unattributed(Reason::Truncated),
+            ),
             ("nothing inside", IN(RED).by_b(&[]), red(Reason::Truncated)),
             ("13 bytes inside", IN(RED).by_b(&inner[..13]), red(Reason::Truncated)),
         ],
@@ -234,11 +242,14 @@ fn invalid_outer_headers_are_dropped() {
 
 #[test]
 fn invalid_inner_frames_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
-    let as_nobody = Workload { mac: DB.mac, ..NOBODY };
+    let Some(harness) = Harness::on_devices() else { return };
+    let unassigned_source = Workload {
+        mac: DB.mac,
+        ..UNASSIGNED
+    };
     let as_lost = Workload {
-        v4: LOST.v4,
-        v6: LOST.v6,
+        v4: UNREACHABLE.v4,
+        v6: UNREACHABLE.v6,
         ..DB
     };
     let disguised = Workload {
@@ -255,12 +266,12 @@ fn invalid_inner_frames_are_dropped() {
     let mut version = udp4(&DB, &API);
     version[14] = 0x65;
     let hello = neighbour(0x20, API.v6, &[]);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
                 "a MAC that lives elsewhere",
-                IN(RED).by_b(&udp4(&LOST, &API)),
+                IN(RED).by_b(&udp4(&UNREACHABLE, &API)),
                 red(Reason::WrongVtep),
             ),
             (
@@ -270,7 +281,7 @@ fn invalid_inner_frames_are_dropped() {
             ),
             (
                 "a MAC nobody has",
-                IN(RED).by_b(&udp4(&NOBODY, &API)),
+                IN(RED).by_b(&udp4(&UNASSIGNED, &API)),
                 red(Reason::WrongVtep),
             ),
             (
@@ -285,7 +296,7 @@ fn invalid_inner_frames_are_dropped() {
             ),
             (
                 "an address nobody has",
-                IN(RED).by_b(&udp6(&as_nobody, &API)),
+                IN(RED).by_b(&udp6(&unassigned_source, &API)),
                 red(Reason::WrongVtep),
             ),
             (
@@ -300,12 +311,12 @@ fn invalid_inner_frames_are_dropped() {
             ),
             (
                 "to an unknown MAC address",
-                IN(RED).by_b(&udp4(&DB, &NOBODY)),
+                IN(RED).by_b(&udp4(&DB, &UNASSIGNED)),
                 red(Reason::UnknownDestination),
             ),
             (
                 "to an endpoint on another host (split horizon)",
-                IN(RED).by_b(&udp4(&DB, &LOST)),
+                IN(RED).by_b(&udp4(&DB, &UNREACHABLE)),
                 red(Reason::NotHere),
             ),
             ("to itself", IN(RED).by_b(&udp4(&DB, &DB)), red(Reason::Martian)),
@@ -363,7 +374,7 @@ fn invalid_inner_frames_are_dropped() {
 
 #[test]
 fn outer_ecn_is_copied_to_inner_header() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let payload = udp4(&DB, &API)[34..].to_vec();
     let four = |ecn| ip4(&DB, &API, 17, ecn, &payload);
     let six = |ecn| ip6(&DB, &API, 17, ecn, &payload);
@@ -380,7 +391,7 @@ fn outer_ecn_is_copied_to_inner_header() {
     ] {
         println!("{inner:02b} inside, {outer:02b} outside");
         let tunnel = Tunnel { ecn: outer, ..IN(RED) };
-        bench.table(
+        harness.table(
             "from_underlay",
             vec![
                 ("IPv4 in IPv4", tunnel.by_b(&four(inner)), to_namespace(&four(expected))),
@@ -398,16 +409,18 @@ fn outer_ecn_is_copied_to_inner_header() {
 
 #[test]
 fn removed_vtep_address_is_rejected() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.forget_vtep(datapath_common::mapped(book::HOST_B_V4));
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.remove_vtep(datapath_common::mapped(book::HOST_B_V4));
     let inner = udp4(&DB, &API);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
                 "from the removed address",
                 IN(RED).by_b(&inner),
-                nobody(Reason::UnknownVtep),
+                unattributed(Reason::UnknownVtep),
             ),
             ("from its other address", IN(RED).by_b6(&inner), other_family(&inner)),
         ],

@@ -2,24 +2,24 @@
 
 use datapath_common::{Peer, Reason, SEGMENT_GENEVE, Segment, slot};
 
-use crate::bench::{Bench, Context, peer_b6};
 use crate::book::{
     self, API, DB, GENEVE, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, NEXT_HOP_MAC, RED, RED_DOMAIN, WEB,
 };
 use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{CE, ECT_0, Tunnel, ip4, udp4, udp6};
-use crate::outer::resummed;
+use crate::harness::{Context, Harness, peer_b6};
+use crate::outer::with_valid_checksum;
 
 /// Switches red to Geneve.
-fn bench(of: Option<Bench>) -> Option<Bench> {
-    let mut bench = of?;
+fn geneve_harness(of: Option<Harness>) -> Option<Harness> {
+    let mut harness = of?;
     let segment = Segment {
         flags: SEGMENT_GENEVE,
         ..book::segment(RED_DOMAIN)
     };
-    bench.segment(RED, segment);
-    bench.bump(slot::domain(RED_DOMAIN));
-    Some(bench)
+    harness.segment(RED, segment);
+    harness.bump_generation(slot::domain(RED_DOMAIN));
+    Some(harness)
 }
 
 const HEADER: [u8; 4] = [0, 0, 0x65, 0x58];
@@ -41,12 +41,14 @@ fn with_options(bytes: usize) -> [u8; 4] {
 
 #[test]
 fn encapsulates_without_options() {
-    let Some(mut bench) = bench(Bench::new()) else { return };
+    let Some(mut harness) = geneve_harness(Harness::new()) else {
+        return;
+    };
     for (what, frame) in [("IPv4", udp4(&WEB, &DB)), ("IPv6", udp6(&WEB, &DB))] {
         for fast in [0, 1] {
-            let fate = bench.fate("from_endpoint", what, &frame, Context::default());
-            let Fate::Redirected(sent, 0) = fate else {
-                panic!("{what}: {fate:?}")
+            let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
+            let Fate::Redirected(sent, 0) = outcome else {
+                panic!("{what}: {outcome:?}")
             };
             let tunnel = Tunnel {
                 link: (HERE_MAC, NEXT_HOP_MAC),
@@ -59,14 +61,14 @@ fn encapsulates_without_options() {
                 tunnel.with(HEADER, &[]).over4(HERE_V4, HOST_B_V4, &frame),
                 "{what}"
             );
-            assert_eq!(bench.trace().fast, fast, "{what}");
+            assert_eq!(harness.trace().fast, fast, "{what}");
         }
     }
-    bench.peer(HOST_B, peer_b6());
+    harness.peer(HOST_B, peer_b6());
     let frame = udp6(&WEB, &DB);
-    let fate = bench.fate("from_endpoint", "over IPv6", &frame, Context::default());
-    let Fate::Redirected(sent, 0) = fate else {
-        panic!("{fate:?}")
+    let outcome = harness.fate("from_endpoint", "over IPv6", &frame, Context::default());
+    let Fate::Redirected(sent, 0) = outcome else {
+        panic!("{outcome:?}")
     };
     let tunnel = Tunnel {
         link: (HERE_MAC, NEXT_HOP_MAC),
@@ -82,11 +84,11 @@ fn encapsulates_without_options() {
 
 #[test]
 fn decapsulates_and_skips_non_critical_options() {
-    let Some(bench) = bench(Bench::on_devices()) else {
+    let Some(harness) = geneve_harness(Harness::on_devices()) else {
         return;
     };
     let (four, six) = (udp4(&DB, &API), udp6(&DB, &API));
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![
             ("IPv4", geneve(HEADER, &[], &four), to_namespace(&four)),
@@ -96,7 +98,7 @@ fn decapsulates_and_skips_non_critical_options() {
     let unknown = [&[1, 2, 3, 1, 9, 9, 9, 9][..], &[1, 2, 4, 0]].concat();
     let long: Vec<u8> = (0..63).flat_map(|_| [0, 1, 0x7f, 0]).collect();
     let longest = [&[0, 1, 2, 31][..], &[7; 124], &[0, 1, 2, 30], &[7; 120]].concat();
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
@@ -136,7 +138,7 @@ fn decapsulates_and_skips_non_critical_options() {
 
 #[test]
 fn invalid_headers_are_dropped() {
-    let Some(bench) = bench(Bench::on_devices()) else {
+    let Some(harness) = geneve_harness(Harness::on_devices()) else {
         return;
     };
     let inner = udp4(&DB, &API);
@@ -145,7 +147,7 @@ fn invalid_headers_are_dropped() {
     let critical = [1, 2, 0x83, 1, 9, 9, 9, 9];
     let beyond = [1, 2, 3, 2, 9, 9, 9, 9];
     let cut = geneve([63, 0, 0x65, 0x58], &[], &inner[..20]);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             refused("version 1", Reason::GeneveVersion, [0x40, 0, 0x65, 0x58], &[]),
@@ -188,21 +190,21 @@ fn invalid_headers_are_dropped() {
 
 #[test]
 fn segment_accepts_only_its_own_encapsulation() {
-    let Some(mut bench) = bench(Bench::on_devices()) else {
+    let Some(mut harness) = geneve_harness(Harness::on_devices()) else {
         return;
     };
     let inner = udp4(&DB, &API);
-    let nobody = Fate::Dropped(Reason::UnknownVni, 0, 0);
+    let unknown_vni = Fate::Dropped(Reason::UnknownVni, 0, 0);
     let (vxlan, geneve) = (Tunnel::inbound(RED).by_b(&inner), geneve(HEADER, &[], &inner));
-    bench.remembered("from_underlay", vec![("Geneve", geneve.clone(), to_namespace(&inner))]);
-    bench.table(
+    harness.table_cached("from_underlay", vec![("Geneve", geneve.clone(), to_namespace(&inner))]);
+    harness.table(
         "from_underlay",
-        vec![("VXLAN of the same flow", vxlan.clone(), nobody.clone())],
+        vec![("VXLAN of the same flow", vxlan.clone(), unknown_vni.clone())],
     );
-    bench.segment(RED, book::segment(RED_DOMAIN));
-    bench.bump(slot::domain(RED_DOMAIN));
-    bench.remembered("from_underlay", vec![("VXLAN", vxlan, to_namespace(&inner))]);
-    bench.table("from_underlay", vec![("Geneve of the same flow", geneve, nobody)]);
+    harness.segment(RED, book::segment(RED_DOMAIN));
+    harness.bump_generation(slot::domain(RED_DOMAIN));
+    harness.table_cached("from_underlay", vec![("VXLAN", vxlan, to_namespace(&inner))]);
+    harness.table("from_underlay", vec![("Geneve of the same flow", geneve, unknown_vni)]);
 }
 
 /// Truncates an IPv4 tunnel packet and adjusts its outer length fields to match.
@@ -211,31 +213,33 @@ fn shortened(packet: &[u8], length: usize) -> Vec<u8> {
     for (field, before) in [(16, 14), (38, 34)] {
         packet[field..field + 2].copy_from_slice(&u16::try_from(length - before).unwrap().to_be_bytes());
     }
-    resummed(packet)
+    with_valid_checksum(packet)
 }
 
 #[test]
 fn truncated_packets_are_never_forwarded() {
-    let Some(bench) = bench(Bench::new()) else { return };
+    let Some(harness) = geneve_harness(Harness::new()) else {
+        return;
+    };
     let inner = udp4(&DB, &API);
     let frame = geneve(with_options(8), &[1, 2, 3, 1, 9, 9, 9, 9], &inner);
     for length in 34..frame.len() {
         let what = format!("{length} bytes");
-        let fate = bench.fate("from_underlay", &what, &frame[..length], Context::default());
+        let outcome = harness.fate("from_underlay", &what, &frame[..length], Context::default());
         let expected = match length - 34 {
             ..8 => Fate::Passed,
             _ => Fate::Dropped(Reason::Truncated, 0, 0),
         };
-        assert_eq!(fate, expected, "{what}");
+        assert_eq!(outcome, expected, "{what}");
     }
     for length in 42..frame.len() {
         let what = format!("{length} bytes, with matching outer lengths");
-        let fate = bench.fate("from_underlay", &what, &shortened(&frame, length), Context::default());
+        let outcome = harness.fate("from_underlay", &what, &shortened(&frame, length), Context::default());
         let expected = match length - 42 {
             ..8 => Fate::Dropped(Reason::Truncated, 0, 0),
             8..16 => Fate::Dropped(Reason::GeneveOption, 0, 0),
             _ => Fate::Dropped(Reason::Truncated, RED_DOMAIN, 0),
         };
-        assert_eq!(fate, expected, "{what}");
+        assert_eq!(outcome, expected, "{what}");
     }
 }

@@ -19,13 +19,13 @@ use aya::programs::{TestRun as _, TestRunOptions};
 use datapath_common::connection::State;
 use datapath_common::{AUDIT_CONNECTIONS_FULL, Port, Reason, slot};
 
-use crate::bench::Bench;
 use crate::book::{self, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::clock::Clock;
 use crate::connections::key;
 use crate::fate::REDIRECTED;
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags};
-use crate::rules::{ALLOW, rules};
+use crate::harness::Harness;
+use crate::rules::{ALLOW, set_rules};
 
 /// New connections per second at full scale.
 const RATE: u32 = 1000;
@@ -33,7 +33,7 @@ const HOUR: u32 = 3600;
 /// Simulated seconds per step.
 const STEP: u32 = 4;
 /// The default divisor for the rate and the map sizes.
-const SHARE: u32 = 32;
+const SCALE_DIVISOR: u32 = 32;
 /// The maps that fill up, with their full sizes.
 const TABLES: [(&str, u32); 4] = [
     ("CONNECTIONS", 262_144),
@@ -42,7 +42,7 @@ const TABLES: [(&str, u32); 4] = [
     ("FLOWS", 131_072),
 ];
 /// The number of client workloads. One is not enough, since each has a quota of 65,536 connections.
-const OPENERS: u32 = 8;
+const CLIENTS: u32 = 8;
 /// Steps per minute: the interval between packets of an active connection.
 const MINUTE: u32 = 60 / STEP;
 
@@ -71,12 +71,12 @@ fn opener(number: u32) -> Workload {
 
 /// A TCP connection.
 #[derive(Debug, Clone, Copy)]
-struct Line {
+struct TcpConnection {
     opener: u32,
     ports: (u16, u16),
 }
 
-impl Line {
+impl TcpConnection {
     /// Derives unique ports from the connection's number.
     fn new(opener: u32, number: u32) -> Self {
         let source = 0x8000 | (number & 0x7fff) as u16;
@@ -90,7 +90,7 @@ impl Line {
 
 /// The simulated host.
 struct Host {
-    bench: Bench,
+    harness: Harness,
     clock: Clock,
     /// Per client, a template for outgoing packets. `back` has those for tunnelled incoming packets.
     out: Vec<Vec<u8>>,
@@ -98,7 +98,7 @@ struct Host {
     /// The client that the `BPF_PROG_TEST_RUN` interface currently stands for.
     port: Option<u32>,
     /// The number of connections that each client has started.
-    begun: [u32; OPENERS as usize],
+    begun: [u32; CLIENTS as usize],
     packets: u64,
 }
 
@@ -106,72 +106,73 @@ impl Host {
     /// Creates a host whose map sizes are divided by `share`.
     fn new(share: u32) -> Option<Self> {
         let sizes = TABLES.map(|(name, entries)| (name, entries / share));
-        let mut bench = Bench::sized(&sizes)?;
-        rules(&mut bench, &[ALLOW], &[]);
-        let openers: Vec<Workload> = (0..OPENERS).map(opener).collect();
+        let mut bench = Harness::sized(&sizes)?;
+        set_rules(&mut bench, &[ALLOW], &[]);
+        let openers: Vec<Workload> = (0..CLIENTS).map(opener).collect();
         for opener in &openers {
             bench.station(RED, *opener);
         }
         let inward = |opener| Tunnel::inbound(RED).by_b(&tcp4_back(&DB, opener, ACK));
         Some(Self {
             clock: Clock::of(&bench),
-            bench,
+            harness: bench,
             out: openers.iter().map(|opener| tcp4_flags(opener, &DB, ACK)).collect(),
             back: openers.iter().map(inward).collect(),
             port: None,
-            begun: [0; OPENERS as usize],
+            begun: [0; CLIENTS as usize],
             packets: 0,
         })
     }
 
     /// Allocates a client's next connection without sending anything.
-    fn line(&mut self, opener: u32) -> Line {
+    fn next_connection(&mut self, opener: u32) -> TcpConnection {
         let begun = &mut self.begun[opener as usize];
         *begun += 1;
-        Line::new(opener, *begun)
+        TcpConnection::new(opener, *begun)
     }
 
     /// Sends a packet from the client and returns whether it was forwarded.
-    fn sends(&mut self, line: Line, flags: u8) -> bool {
+    fn sends(&mut self, line: TcpConnection, flags: u8) -> bool {
         if self.port.replace(line.opener) != Some(line.opener) {
-            self.bench.port(Some(port(&opener(line.opener))));
+            self.harness.port(Some(port(&opener(line.opener))));
         }
         let frame = &mut self.out[line.opener as usize];
         fill(frame, line.ports, flags);
         self.packets += 1;
-        redirects(&self.bench, "from_endpoint", frame)
+        redirects(&self.harness, "from_endpoint", frame)
     }
 
     /// Sends a packet from the server and returns whether it was forwarded.
-    fn hears(&mut self, line: Line, flags: u8) -> bool {
+    fn receives(&mut self, line: TcpConnection, flags: u8) -> bool {
         let frame = &mut self.back[line.opener as usize];
         fill(&mut frame[TUNNEL..], (line.ports.1, line.ports.0), flags);
         self.packets += 1;
-        redirects(&self.bench, "from_underlay", frame)
+        redirects(&self.harness, "from_underlay", frame)
     }
 
     /// Performs the handshake and returns whether every packet was forwarded.
-    fn opens(&mut self, line: Line) -> bool {
-        self.sends(line, SYN) && self.hears(line, SYN | ACK) && self.sends(line, ACK)
+    fn opens(&mut self, line: TcpConnection) -> bool {
+        self.sends(line, SYN) && self.receives(line, SYN | ACK) && self.sends(line, ACK)
     }
 
-    fn closes(&mut self, line: Line) -> bool {
-        self.sends(line, FIN | ACK) && self.hears(line, FIN | ACK) && self.sends(line, ACK)
+    fn closes(&mut self, line: TcpConnection) -> bool {
+        self.sends(line, FIN | ACK) && self.receives(line, FIN | ACK) && self.sends(line, ACK)
     }
 
-    fn speaks(&mut self, line: Line) -> bool {
-        self.hears(line, ACK) && self.sends(line, ACK)
+    fn exchanges_data(&mut self, line: TcpConnection) -> bool {
+        self.receives(line, ACK) && self.sends(line, ACK)
     }
 
     /// The state in the connection's conntrack entry, even if that has expired.
-    fn state(&self, line: Line) -> Option<u32> {
+    fn state(&self, line: TcpConnection) -> Option<u32> {
         let tuple = key(6, &opener(line.opener), &DB, line.ports);
-        self.bench.connection(tuple).map(|connection| connection.state)
+        self.harness.connection(tuple).map(|connection| connection.state)
     }
 
     /// Whether the connection is in `CONNECTIONS` rather than an LRU map.
-    fn is_permanent(&self, line: Line) -> bool {
-        self.bench.permanent(key(6, &opener(line.opener), &DB, line.ports))
+    fn is_permanent(&self, line: TcpConnection) -> bool {
+        self.harness
+            .is_in_connections(key(6, &opener(line.opener), &DB, line.ports))
     }
 }
 
@@ -191,55 +192,55 @@ fn fill(frame: &mut [u8], ports: (u16, u16), flags: u8) {
 }
 
 /// Runs a program and returns whether it redirected the frame.
-fn redirects(bench: &Bench, program: &str, frame: &[u8]) -> bool {
+fn redirects(harness: &Harness, program: &str, frame: &[u8]) -> bool {
     let options = TestRunOptions {
         data_in: Some(frame),
         ..TestRunOptions::default()
     };
-    let result = bench.program(program).test_run(options).expect("test run");
+    let result = harness.program(program).test_run(options).expect("test run");
     result.return_value == REDIRECTED
 }
 
 /// The connections of the simulation.
 #[derive(Default)]
-struct Story {
+struct Traffic {
     /// Opened in the previous step, to be closed in the next.
-    open: Vec<Line>,
+    open: Vec<TcpConnection>,
     /// Never closed, and idle.
-    silent: Vec<Line>,
+    idle: Vec<TcpConnection>,
     /// Never closed, with traffic every minute.
-    lively: Vec<Line>,
+    active: Vec<TcpConnection>,
     /// The first connection that was closed.
-    closed: Option<Line>,
+    closed: Option<TcpConnection>,
 }
 
-impl Story {
+impl Traffic {
     /// Simulates `STEP` seconds.
     fn step(&mut self, host: &mut Host, step: u32, connections: u32) {
         for line in std::mem::take(&mut self.open) {
             assert!(host.closes(line), "step {step}: {line:?} cannot be closed");
             self.closed.get_or_insert(line);
         }
-        for opener in 0..OPENERS {
-            let share = connections / OPENERS + u32::from(opener < connections % OPENERS);
+        for opener in 0..CLIENTS {
+            let share = connections / CLIENTS + u32::from(opener < connections % CLIENTS);
             for _ in 0..share {
                 self.begin(host, step, opener);
             }
         }
         if step.is_multiple_of(MINUTE) {
-            for opener in 0..OPENERS {
-                let line = host.line(opener);
+            for opener in 0..CLIENTS {
+                let line = host.next_connection(opener);
                 assert!(host.opens(line), "step {step}: {line:?}");
-                self.lively.push(line);
+                self.active.push(line);
             }
-            for line in &self.lively {
-                assert!(host.speaks(*line), "step {step}: {line:?} is not tracked");
+            for line in &self.active {
+                assert!(host.exchanges_data(*line), "step {step}: {line:?} is not tracked");
             }
         }
     }
 
     fn begin(&mut self, host: &mut Host, step: u32, opener: u32) {
-        let line = host.line(opener);
+        let line = host.next_connection(opener);
         let number = host.begun[opener as usize];
         if number % 100 == 7 {
             assert!(host.sends(line, SYN), "step {step}: {line:?} is refused");
@@ -247,7 +248,7 @@ impl Story {
         }
         assert!(host.opens(line), "step {step}: {line:?} is refused");
         if number % 10 == 3 {
-            self.silent.push(line);
+            self.idle.push(line);
         } else {
             self.open.push(line);
         }
@@ -259,63 +260,63 @@ fn an_hour_without_daemon_drops_no_connection() {
     let share = if std::env::var_os("FABRIC_LONG").is_some() {
         1
     } else {
-        SHARE
+        SCALE_DIVISOR
     };
     let Some(mut host) = Host::new(share) else { return };
-    let mut story = Story::default();
+    let mut traffic = Traffic::default();
     let mut owed = 0;
     for step in 0..HOUR / STEP {
         owed += RATE * STEP;
-        story.step(&mut host, step, owed / share);
+        traffic.step(&mut host, step, owed / share);
         owed %= share;
-        host.clock.pass(STEP);
+        host.clock.advance(STEP);
     }
     let begun: u32 = host.begun.iter().sum();
     println!(
         "{begun} connections, {} packets, {} silent",
         host.packets,
-        story.silent.len()
+        traffic.idle.len()
     );
     assert!(begun >= HOUR * RATE / share, "{begun}");
-    assert_eq!(host.bench.drops().len(), 0, "{:?}", host.bench.drops());
+    assert_eq!(host.harness.drops().len(), 0, "{:?}", host.harness.drops());
     let full = (AUDIT_CONNECTIONS_FULL.set, AUDIT_CONNECTIONS_FULL.index);
-    assert!(host.bench.audits().get(&full) > Some(&0), "the table was full");
-    ends(&mut host, &story);
+    assert!(host.harness.audits().get(&full) > Some(&0), "the table was full");
+    check_final_state(&mut host, &traffic);
 }
 
 /// Checks the conntrack state at the end of the hour.
-fn ends(host: &mut Host, story: &Story) {
-    let (first, last) = (story.lively[0], story.lively[story.lively.len() - 1]);
+fn check_final_state(host: &mut Host, traffic: &Traffic) {
+    let (first, last) = (traffic.active[0], traffic.active[traffic.active.len() - 1]);
     assert!(host.is_permanent(first), "the first connection is in CONNECTIONS");
     assert!(
         !host.is_permanent(last),
         "the last connection is tracked outside the full CONNECTIONS"
     );
     // Check only the earliest ones, because a domain's quota is less than half of the map.
-    let early = &story.silent[..story.silent.len() / 5];
+    let early = &traffic.idle[..traffic.idle.len() / 5];
     for line in early {
-        assert!(host.is_permanent(*line) && host.hears(*line, ACK), "{line:?}");
+        assert!(host.is_permanent(*line) && host.receives(*line, ACK), "{line:?}");
     }
-    let reused = story.closed.expect("a closed connection");
+    let reused = traffic.closed.expect("a closed connection");
     assert!(host.opens(reused) && host.closes(reused), "{reused:?}");
-    assert_eq!(host.bench.drops().len(), 0, "{:?}", host.bench.drops());
+    assert_eq!(host.harness.drops().len(), 0, "{:?}", host.harness.drops());
 
-    let unasked = host.line(0);
-    assert!(!host.hears(unasked, SYN), "incoming connections are denied");
-    let (known, late) = (host.line(0), host.line(0));
+    let unasked = host.next_connection(0);
+    assert!(!host.receives(unasked, SYN), "incoming connections are denied");
+    let (known, late) = (host.next_connection(0), host.next_connection(0));
     assert!(host.sends(known, SYN) && host.sends(late, SYN));
-    host.clock.pass(50);
-    assert!(host.hears(known, SYN | ACK), "a half-open connection survives 50 s");
-    host.clock.pass(10);
+    host.clock.advance(50);
+    assert!(host.receives(known, SYN | ACK), "a half-open connection survives 50 s");
+    host.clock.advance(10);
     assert_eq!(
         host.state(late),
         Some(State::Opening as u32),
         "the expired entry is still in the map"
     );
     assert!(
-        !host.hears(late, SYN | ACK),
+        !host.receives(late, SYN | ACK),
         "a half-open connection expires after a minute"
     );
-    let refused: BTreeSet<u32> = host.bench.drops().keys().map(|(.., reason)| *reason).collect();
+    let refused: BTreeSet<u32> = host.harness.drops().keys().map(|(.., reason)| *reason).collect();
     assert_eq!(refused, [Reason::Policy as u32].into());
 }

@@ -19,15 +19,15 @@ mod namespace;
 #[path = "../wire/tap.rs"]
 mod tap;
 
-mod bench;
 mod book;
 mod clock;
 mod devices;
 mod differential;
-mod ear;
 mod fate;
 mod frames;
+mod harness;
 mod linear;
+mod sniffer;
 mod state;
 
 mod chain;

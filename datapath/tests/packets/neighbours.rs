@@ -3,12 +3,12 @@
 use datapath_common::{Port, Reason};
 use etherparse::ArpOperation;
 
-use crate::bench::Bench;
 use crate::book::{
-    self, API, BLUE_ONLY, BROADCAST, DB, HOST_SIDE, NOBODY, RED, RED_DOMAIN, UNSPECIFIED, WEB, Workload, link_local,
+    self, API, BLUE_ONLY, BROADCAST, DB, HOST_SIDE, RED, RED_DOMAIN, UNASSIGNED, UNSPECIFIED, WEB, Workload, link_local,
 };
 use crate::fate::{Fate, dropped, to_host_side};
 use crate::frames::{advertisement, arp, ethernet, icmp6, icmp6_hops, ip6, link_option, neighbour, solicitation};
+use crate::harness::Harness;
 
 const ZERO_MAC: [u8; 6] = [0; 6];
 const REQUEST: ArpOperation = ArpOperation::REQUEST;
@@ -19,18 +19,18 @@ fn who_has(target: [u8; 4]) -> Vec<u8> {
     arp((WEB.mac, BROADCAST), REQUEST, (WEB.mac, WEB.v4), (ZERO_MAC, target))
 }
 
-fn is_at(owner: &Workload, asker: [u8; 4]) -> Fate {
+fn is_at(owner: &Workload, requester: [u8; 4]) -> Fate {
     to_host_side(&arp(
         (owner.mac, WEB.mac),
         REPLY,
         (owner.mac, owner.v4),
-        (WEB.mac, asker),
+        (WEB.mac, requester),
     ))
 }
 
 #[test]
 fn arp_requests_are_answered_locally() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let padded = [who_has(DB.v4), vec![0; 18]].concat();
     let Fate::Redirected(answer, mark) = is_at(&DB, WEB.v4) else {
         unreachable!()
@@ -38,7 +38,7 @@ fn arp_requests_are_answered_locally() {
     let padded_answer = Fate::Redirected([answer, vec![0; 18]].concat(), mark);
     let unicast = arp((WEB.mac, DB.mac), REQUEST, (WEB.mac, WEB.v4), (DB.mac, DB.v4));
     let probe = arp((WEB.mac, BROADCAST), REQUEST, (WEB.mac, [0; 4]), (ZERO_MAC, DB.v4));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("who has another host's workload", who_has(DB.v4), is_at(&DB, WEB.v4)),
@@ -52,19 +52,19 @@ fn arp_requests_are_answered_locally() {
 
 #[test]
 fn unknown_or_invalid_arp_is_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let from_web = (WEB.mac, BROADCAST);
     let mut exotic = who_has(DB.v4);
     exotic[14 + 1] = 6;
     let mut long = who_has(DB.v4);
     long[14 + 4] = 8;
     let inverse = arp(from_web, ArpOperation(8), (WEB.mac, WEB.v4), (ZERO_MAC, DB.v4));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
                 "who has an address nobody has",
-                who_has(NOBODY.v4),
+                who_has(UNASSIGNED.v4),
                 dropped(Reason::UnknownNeighbour),
             ),
             (
@@ -121,7 +121,7 @@ fn unknown_or_invalid_arp_is_dropped() {
 
 #[test]
 fn neighbour_solicitations_are_answered_locally() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let answer = |owner: &Workload, target, source| to_host_side(&advertisement(owner, target, &WEB, source));
     let unicast = icmp6((WEB.mac, DB.mac), (WEB.v6, DB.v6), 135, &neighbour(0, DB.v6, &[]));
     let nonce = [14, 1, 1, 2, 3, 4, 5, 6];
@@ -129,7 +129,7 @@ fn neighbour_solicitations_are_answered_locally() {
     let (group_mac, group) = book::solicited(DB.v6);
     let long = icmp6((WEB.mac, group_mac), (WEB.v6, group), 135, &options);
     let own_link_local = link_local(WEB.mac);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -164,21 +164,23 @@ fn neighbour_solicitations_are_answered_locally() {
 
 #[test]
 fn unknown_or_invalid_nd_is_dropped() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let link = (WEB.mac, API.mac);
     let ip = (WEB.v6, API.v6);
-    let says = |target| icmp6(link, ip, 136, &neighbour(0x20, target, &[&link_option(2, WEB.mac)]));
+    let advertise = |target| icmp6(link, ip, 136, &neighbour(0x20, target, &[&link_option(2, WEB.mac)]));
     let host = solicitation(&WEB, WEB.v6, link_local(HOST_SIDE));
     let mut code = solicitation(&WEB, WEB.v6, DB.v6);
     code[14 + 40 + 1] = 1;
     let behind_options = [&[58, 0, 1, 4, 0, 0, 0, 0], &solicitation(&WEB, WEB.v6, DB.v6)[54..]].concat();
     let forged = Workload { v6: WEB.v6, ..WEB };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
                 "an address nobody has",
-                solicitation(&WEB, WEB.v6, NOBODY.v6),
+                solicitation(&WEB, WEB.v6, UNASSIGNED.v6),
                 dropped(Reason::UnknownNeighbour),
             ),
             (
@@ -199,17 +201,17 @@ fn unknown_or_invalid_nd_is_dropped() {
             ("the host side of its link", host.clone(), dropped(Reason::HostLink)),
             (
                 "an advertisement of its own address",
-                says(WEB.v6),
+                advertise(WEB.v6),
                 dropped(Reason::Gratuitous),
             ),
             (
                 "an advertisement of somebody else's address",
-                says(DB.v6),
+                advertise(DB.v6),
                 dropped(Reason::NeighbourSpoof),
             ),
             (
                 "an advertisement of nobody's address",
-                says(NOBODY.v6),
+                advertise(UNASSIGNED.v6),
                 dropped(Reason::NeighbourSpoof),
             ),
             (
@@ -240,11 +242,11 @@ fn unknown_or_invalid_nd_is_dropped() {
             ),
         ],
     );
-    bench.port(Some(Port {
+    harness.port(Some(Port {
         host_mac: [0; 6],
         ..book::port(RED, RED_DOMAIN)
     }));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![("a tap has no host side", host, dropped(Reason::Multicast))],
     );
@@ -252,7 +254,7 @@ fn unknown_or_invalid_nd_is_dropped() {
 
 #[test]
 fn router_advertisements_and_lldp_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let advertisement = icmp6(
         (WEB.mac, book::ALL_NODES_MAC),
         (link_local(WEB.mac), book::ALL_NODES),
@@ -261,7 +263,7 @@ fn router_advertisements_and_lldp_are_dropped() {
     );
     let hidden = [&[58, 0, 1, 4, 0, 0, 0, 0], &advertisement[54..]].concat();
     let fragment = [&[58, 0, 0, 1, 0, 0, 0, 9], &advertisement[54..]].concat();
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("to all", advertisement, dropped(Reason::RogueServer)),

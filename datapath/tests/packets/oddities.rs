@@ -2,10 +2,10 @@
 
 use datapath_common::{FragmentState, Neighbour, Reason, mapped};
 
-use crate::bench::{Bench, Context};
 use crate::book::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, echo6, icmp_error, ip4, ip6, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
+use crate::harness::{Context, Harness};
 
 /// An IPv4 fragment. `more` is the More Fragments flag, and `at` the offset in bytes.
 pub(crate) fn fragment4(from: &Workload, to: &Workload, protocol: u8, more: bool, at: u16, payload: &[u8]) -> Vec<u8> {
@@ -24,7 +24,7 @@ fn fragment6(to: &Workload, protocol: u8, more: bool, at: u16, identification: u
 
 #[test]
 fn martian_destinations_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let v4 = |address| udp4(&WEB, &Workload { v4: address, ..API });
     let v6 = |address| udp6(&WEB, &Workload { v6: address, ..API });
     let last = |last| {
@@ -58,9 +58,9 @@ fn martian_destinations_are_dropped() {
         ]
         .map(|address| refused(v6(address))),
     );
-    bench.table("from_endpoint", rows);
+    harness.table("from_endpoint", rows);
     let good = |address| ("no martian", v4(address), to_namespace(&v4(address)));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             good([1, 0, 0, 1]),
@@ -77,7 +77,7 @@ fn martian_destinations_are_dropped() {
             ..API
         },
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![(
             "to loopback, from a tunnel",
@@ -88,19 +88,21 @@ fn martian_destinations_are_dropped() {
 }
 
 /// Allows a workload to use any source address.
-fn any_source(bench: &mut Bench, owner: &Workload) {
+fn any_source(harness: &mut Harness, owner: &Workload) {
     let owner = Neighbour {
         mac: owner.mac,
         flags: 0,
     };
-    bench.prefix(RED, 4, mapped([0; 4]), 96, owner);
-    bench.prefix(RED, 6, [0; 16], 0, owner);
+    harness.prefix(RED, 4, mapped([0; 4]), 96, owner);
+    harness.prefix(RED, 6, [0; 16], 0, owner);
 }
 
 #[test]
 fn martian_sources_are_dropped() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    any_source(&mut bench, &WEB);
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    any_source(&mut harness, &WEB);
     let v4 = |address| udp4(&Workload { v4: address, ..WEB }, &API);
     let v6 = |address| udp6(&Workload { v6: address, ..WEB }, &API);
     let refused = |frame: Vec<u8>| ("a martian", frame, dropped(Reason::Martian));
@@ -118,12 +120,12 @@ fn martian_sources_are_dropped() {
     let mut loopback = [0; 16];
     loopback[15] = 1;
     rows.extend([[0; 16], loopback, crate::book::ALL_NODES].map(|address| refused(v6(address))));
-    let everybody = Workload {
+    let broadcast_dst = Workload {
         mac: BROADCAST,
         v4: [255; 4],
         ..API
     };
-    let broadcast = |source| udp4(&Workload { v4: source, ..WEB }, &everybody);
+    let broadcast = |source| udp4(&Workload { v4: source, ..WEB }, &broadcast_dst);
     let group = Workload {
         mac: [1, 0, 0x5e, 0, 0, 251],
         v4: [224, 0, 0, 251],
@@ -154,8 +156,8 @@ fn martian_sources_are_dropped() {
             dropped(Reason::Multicast),
         ),
     ]);
-    bench.table("from_endpoint", rows);
-    any_source(&mut bench, &DB);
+    harness.table("from_endpoint", rows);
+    any_source(&mut harness, &DB);
     let inner = udp4(
         &Workload {
             v4: [127, 0, 0, 1],
@@ -163,7 +165,7 @@ fn martian_sources_are_dropped() {
         },
         &API,
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![(
             "of loopback, from a tunnel",
@@ -175,11 +177,13 @@ fn martian_sources_are_dropped() {
 
 #[test]
 fn invalid_tcp_flags_are_dropped() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     const FREE: u8 = 0xe8;
     const RST: u8 = 0x04;
     for flags in 0..=u8::MAX {
-        bench.forget_connections();
+        harness.clear_connections();
         let frame = tcp4_flags(&WEB, &API, flags);
         let expected = match flags & !FREE {
             0x02 | 0x12 | 0x10 | 0x11 => to_namespace(&frame),
@@ -187,16 +191,16 @@ fn invalid_tcp_flags_are_dropped() {
             RST | 0x14 => dropped(Reason::Unrelated),
             _ => dropped(Reason::TcpFlags),
         };
-        let fate = bench.fate("from_endpoint", "TCP", &frame, Context::default());
-        assert_eq!(fate, expected, "{flags:#04x}");
+        let outcome = harness.fate("from_endpoint", "TCP", &frame, Context::default());
+        assert_eq!(outcome, expected, "{flags:#04x}");
     }
     let remembered = tcp4(&WEB, &API, b"");
-    bench.establish((mapped(WEB.v4), mapped(API.v4)), (40_001, 80));
-    bench.remembered(
+    harness.establish((mapped(WEB.v4), mapped(API.v4)), (40_001, 80));
+    harness.table_cached(
         "from_endpoint",
         vec![("data", remembered.clone(), to_namespace(&remembered))],
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![(
             "invalid flags on a cached flow",
@@ -209,7 +213,7 @@ fn invalid_tcp_flags_are_dropped() {
         frame[47] = 0;
         frame
     };
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![(
             "no flags, from a tunnel",
@@ -221,7 +225,7 @@ fn invalid_tcp_flags_are_dropped() {
 
 #[test]
 fn truncated_transport_headers_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let mut rows = Vec::new();
     for (protocol, whole) in [(6, 20), (17, 8), (132, 12), (1, 8)] {
         let short = vec![0; whole - 1];
@@ -247,12 +251,12 @@ fn truncated_transport_headers_are_dropped() {
         first,
         dropped(Reason::TinyFragment),
     ));
-    bench.table("from_endpoint", rows);
+    harness.table("from_endpoint", rows);
 }
 
 #[test]
 fn later_fragments_cannot_overwrite_headers() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let first = fragment4(&WEB, &API, 6, true, 0, &tcp4(&WEB, &API, &[7; 12])[34..]);
     let four = |at| fragment4(&WEB, &API, 6, true, at, &[0; 64]);
     // Destination options start the fragmentable part, and a later fragment may name another next header.
@@ -261,7 +265,7 @@ fn later_fragments_cannot_overwrite_headers() {
     let first6 = fragment6(&API, 60, true, 0, 1, &first6);
     let six = |protocol, at| fragment6(&API, protocol, true, at, 1, &[0; 64]);
     let (tiny, behind, behind6) = (dropped(Reason::TinyFragment), four(24), six(60, 32));
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("a first one", first.clone(), to_namespace(&first)),
@@ -281,14 +285,16 @@ fn later_fragments_cannot_overwrite_headers() {
 /// overwrite the real header.
 #[test]
 fn longest_header_of_duplicate_first_fragments_is_protected() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let options = [6, 0, 1, 4, 0, 0, 0, 0];
     let header = &tcp6(&WEB, &API, &[7; 12])[54..];
     let far = fragment6(&API, 60, true, 0, 1, &[&options[..], header].concat());
     let near = fragment6(&API, 6, true, 0, 1, header);
     let over = fragment6(&API, 60, true, 24, 1, &[0; 64]);
     let tiny = dropped(Reason::TinyFragment);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("the far one", far.clone(), to_namespace(&far)),
@@ -298,14 +304,14 @@ fn longest_header_of_duplicate_first_fragments_is_protected() {
             ("over its end", over.clone(), tiny),
         ],
     );
-    bench.change_fragments(|state: &mut FragmentState| state.header_end = 0);
+    harness.change_fragments(|state: &mut FragmentState| state.header_end = 0);
     let unsaid = dropped(Reason::FragmentState);
-    bench.table("from_endpoint", vec![("state from an older build", over, unsaid)]);
+    harness.table("from_endpoint", vec![("state from an older build", over, unsaid)]);
 }
 
 #[test]
 fn nested_fragment_header_is_malformed() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let inner = [
         &[6, 0, 0, 1][..],
         &7_u32.to_be_bytes(),
@@ -313,7 +319,7 @@ fn nested_fragment_header_is_malformed() {
     ]
     .concat();
     let frame = fragment6(&API, 44, true, 0, 1, &inner);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![("two headers", frame, dropped(Reason::Malformed))],
     );
@@ -321,15 +327,17 @@ fn nested_fragment_header_is_malformed() {
 
 #[test]
 fn later_fragments_need_their_first_fragment() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let whole = udp4_ports(&WEB, &API, (4000, 53), &[7; 64]);
     let first = fragment4(&WEB, &API, 17, true, 0, &whole[34..34 + 40]);
     let later = fragment4(&WEB, &API, 17, false, 40, &whole[34 + 40..]);
     let lost = dropped(Reason::FragmentState);
     let mut other = later.clone();
     other[19] = 1;
-    bench.table("from_endpoint", vec![("before its first", later.clone(), lost.clone())]);
-    bench.table(
+    harness.table("from_endpoint", vec![("before its first", later.clone(), lost.clone())]);
+    harness.table(
         "from_endpoint",
         vec![
             ("the first", first.clone(), to_namespace(&first)),
@@ -346,7 +354,7 @@ fn later_fragments_need_their_first_fragment() {
         fragment6(&API, 17, true, 0, 77, &udp6(&WEB, &API)[54..54 + 16]),
         fragment6(&API, 17, false, 16, 77, &[7; 14]),
     ];
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("the later over IPv6 alone", six[1].clone(), lost.clone()),
@@ -359,7 +367,7 @@ fn later_fragments_need_their_first_fragment() {
         fragment4(&DB, &API, 17, false, 16, &[7; 8]),
     ];
     let tunnel = |frame: &[u8]| Tunnel::inbound(RED).by_b(frame);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             (
@@ -371,18 +379,20 @@ fn later_fragments_need_their_first_fragment() {
             ("the later", tunnel(&inner[1]), to_namespace(&inner[1])),
         ],
     );
-    bench.change_fragments(|state: &mut FragmentState| state.seen = state.seen.wrapping_sub(30));
-    bench.table("from_endpoint", vec![("half a minute later", later, lost)]);
-    assert_eq!(bench.flows(), 0, "fragments are not cached");
+    harness.change_fragments(|state: &mut FragmentState| state.seen = state.seen.wrapping_sub(30));
+    harness.table("from_endpoint", vec![("half a minute later", later, lost)]);
+    assert_eq!(harness.flows(), 0, "fragments are not cached");
 }
 
 #[test]
 fn denied_first_fragment_admits_no_later_ones() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.domain(RED_DOMAIN, crate::bench::domain_without_rules(RED_DOMAIN));
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.domain(RED_DOMAIN, crate::harness::domain_without_rules(RED_DOMAIN));
     let first = fragment4(&WEB, &API, 17, true, 0, &udp4(&WEB, &API)[34..34 + 16]);
     let later = fragment4(&WEB, &API, 17, false, 16, &[7; 8]);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("the first", first, dropped(Reason::Policy)),
@@ -393,12 +403,14 @@ fn denied_first_fragment_admits_no_later_ones() {
 
 #[test]
 fn atomic_fragment_is_treated_as_whole_packet() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let echo = echo6(&WEB, &API, 128, 7);
     let atomic = fragment6(&API, 58, false, 0, 5, &echo[54..]);
     let udp = fragment6(&API, 17, false, 0, 5, &udp6(&WEB, &API)[54..]);
     let short = fragment6(&API, 17, false, 0, 5, &[0; 7]);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("an echo", atomic.clone(), to_namespace(&atomic)),
@@ -406,19 +418,19 @@ fn atomic_fragment_is_treated_as_whole_packet() {
             ("too short for UDP", short, dropped(Reason::Truncated)),
         ],
     );
-    assert_eq!(bench.flows(), 0);
+    assert_eq!(harness.flows(), 0);
 }
 
 #[test]
 fn icmp_errors_with_unusable_quotes_are_dropped() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let sent = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("a packet", sent.clone(), to_namespace(&sent))]);
+    harness.table_cached("from_endpoint", vec![("a packet", sent.clone(), to_namespace(&sent))]);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"");
     let error = icmp_error(&answer, None, (3, 3), 0);
     let mut error = error;
     error[..6].copy_from_slice(&API.mac);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("about its answer", error.clone(), to_namespace(&error)),

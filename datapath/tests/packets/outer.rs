@@ -3,10 +3,10 @@
 use aya::maps::{MapData, PerCpuHashMap};
 use datapath_common::{AUDIT_VXLAN_RESERVED, Count, KERNEL_STRICT, MemberKey, Reason, Settings};
 
-use crate::bench::{Bench, Context};
 use crate::book::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
 use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{Tunnel, udp4, udp6, with_ttl};
+use crate::harness::{Context, Harness};
 
 /// Field offsets in tunnel packets over IPv4 without options, and over IPv6.
 const TOTAL_LENGTH: usize = 16;
@@ -19,7 +19,7 @@ const UDP_LENGTH6: usize = 58;
 const VXLAN4: usize = 42;
 const VXLAN6: usize = 62;
 
-fn nobody(reason: Reason) -> Fate {
+fn unattributed(reason: Reason) -> Fate {
     Fate::Dropped(reason, 0, 0)
 }
 
@@ -32,7 +32,7 @@ fn over6() -> Vec<u8> {
 }
 
 /// Recomputes the IPv4 header checksum.
-pub(crate) fn resummed(packet: Vec<u8>) -> Vec<u8> {
+pub(crate) fn with_valid_checksum(packet: Vec<u8>) -> Vec<u8> {
     with_ttl(&packet, packet[TTL])
 }
 
@@ -50,11 +50,11 @@ fn with_byte(mut packet: Vec<u8>, at: usize, byte: u8) -> Vec<u8> {
 }
 
 /// Packets with valid inner frames and invalid outer headers, each with its expected drop.
-fn wrong() -> Vec<(&'static str, Vec<u8>, Fate)> {
-    let ttl = resummed(with_byte(over4(), TTL, 0));
-    let shorter = resummed(with(over4(), TOTAL_LENGTH, |length| length - 1));
-    let none = resummed(with(over4(), TOTAL_LENGTH, |_| 10));
-    let beyond = resummed(with(
+fn invalid_packets() -> Vec<(&'static str, Vec<u8>, Fate)> {
+    let ttl = with_valid_checksum(with_byte(over4(), TTL, 0));
+    let shorter = with_valid_checksum(with(over4(), TOTAL_LENGTH, |length| length - 1));
+    let none = with_valid_checksum(with(over4(), TOTAL_LENGTH, |_| 10));
+    let beyond = with_valid_checksum(with(
         with(over4(), TOTAL_LENGTH, |length| length + 1),
         UDP_LENGTH4,
         |length| length + 1,
@@ -65,89 +65,93 @@ fn wrong() -> Vec<(&'static str, Vec<u8>, Fate)> {
         |length| length + 1,
     );
     vec![
-        ("TTL 0", ttl, nobody(Reason::OuterTtl)),
+        ("TTL 0", ttl, unattributed(Reason::OuterTtl)),
         (
             "hop limit 0",
             with_byte(over6(), HOP_LIMIT, 0),
-            nobody(Reason::OuterTtl),
+            unattributed(Reason::OuterTtl),
         ),
         (
             "a wrong checksum",
             with(over4(), CHECKSUM, |sum| sum ^ 0x100),
-            nobody(Reason::OuterChecksum),
+            unattributed(Reason::OuterChecksum),
         ),
         (
             "a flipped bit without a checksum update",
             with_byte(over4(), 15, 1),
-            nobody(Reason::OuterChecksum),
+            unattributed(Reason::OuterChecksum),
         ),
         (
             "UDP longer than IP",
             with(over4(), UDP_LENGTH4, |length| length + 1),
-            nobody(Reason::OuterLength),
+            unattributed(Reason::OuterLength),
         ),
         (
             "UDP shorter than IP",
             with(over4(), UDP_LENGTH4, |length| length - 1),
-            nobody(Reason::OuterLength),
+            unattributed(Reason::OuterLength),
         ),
-        ("IP shorter than UDP", shorter, nobody(Reason::OuterLength)),
-        ("IP shorter than its header", none, nobody(Reason::OuterLength)),
+        ("IP shorter than UDP", shorter, unattributed(Reason::OuterLength)),
+        ("IP shorter than its header", none, unattributed(Reason::OuterLength)),
         (
             "UDP longer than IPv6",
             with(over6(), UDP_LENGTH6, |length| length + 1),
-            nobody(Reason::OuterLength),
+            unattributed(Reason::OuterLength),
         ),
         (
             "IPv6 shorter than UDP",
             with(over6(), PAYLOAD_LENGTH, |length| length - 1),
-            nobody(Reason::OuterLength),
+            unattributed(Reason::OuterLength),
         ),
-        ("IP that ends behind the frame", beyond, nobody(Reason::Truncated)),
-        ("IPv6 that ends behind the frame", beyond6, nobody(Reason::Truncated)),
+        ("IP that ends behind the frame", beyond, unattributed(Reason::Truncated)),
+        (
+            "IPv6 that ends behind the frame",
+            beyond6,
+            unattributed(Reason::Truncated),
+        ),
     ]
 }
 
 #[test]
 fn invalid_outer_headers_are_dropped_with_their_reason() {
-    let Some(bench) = Bench::on_devices() else { return };
-    bench.table("from_underlay", wrong());
+    let Some(harness) = Harness::on_devices() else { return };
+    harness.table("from_underlay", invalid_packets());
 }
 
 #[test]
 fn cached_flow_does_not_bypass_outer_checks() {
-    let Some(bench) = Bench::new() else { return };
-    bench.remembered(
+    let Some(harness) = Harness::new() else { return };
+    harness.table_cached(
         "from_underlay",
         vec![
             ("over IPv4", over4(), to_namespace(&udp4(&DB, &API))),
             ("over IPv6", over6(), to_namespace(&udp6(&DB, &API))),
         ],
     );
-    bench.table("from_underlay", wrong());
+    harness.table("from_underlay", invalid_packets());
 }
 
 #[test]
 fn outer_checksum_covers_ip_options() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let mut packet = over4();
     packet[14] = 0x47;
     packet.splice(34..34, [1, 1, 1, 1, 1, 1, 1, 0]);
-    let right = resummed(with(packet, TOTAL_LENGTH, |length| length + 8));
+    let right = with_valid_checksum(with(packet, TOTAL_LENGTH, |length| length + 8));
     let wrong = with_byte(right.clone(), 38, 0);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("right", right, to_namespace(&inner)),
-            ("wrong in the options", wrong, nobody(Reason::OuterChecksum)),
+            ("wrong in the options", wrong, unattributed(Reason::OuterChecksum)),
         ],
     );
 }
 
 #[test]
 fn martian_outer_source_is_unknown_vtep() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let four = [
         [0, 0, 0, 0],
@@ -173,8 +177,8 @@ fn martian_outer_source_is_unknown_vtep() {
     let six = six.map(|source| ("over IPv6", tunnel.over6(source, HERE_V6, &inner)));
     for (what, packet) in four.into_iter().chain(six) {
         let source = format!("{what}: {:?}", &packet[26..42]);
-        let fate = bench.fate("from_underlay", &source, &packet, Context::default());
-        assert_eq!(fate, nobody(Reason::UnknownVtep), "{source}");
+        let outcome = harness.fate("from_underlay", &source, &packet, Context::default());
+        assert_eq!(outcome, unattributed(Reason::UnknownVtep), "{source}");
     }
 }
 
@@ -192,8 +196,8 @@ fn reserved() -> Vec<(Vec<u8>, Fate)> {
 }
 
 /// The packet and byte counts of VXLAN packets whose reserved bits were ignored.
-fn ignored(bench: &mut Bench) -> (u64, u64) {
-    let map = bench.map("AUDITS");
+fn ignored(harness: &mut Harness) -> (u64, u64) {
+    let map = harness.map("AUDITS");
     let map = PerCpuHashMap::<&mut MapData, MemberKey, Count>::try_from(map).unwrap();
     let Ok(counts) = map.get(&AUDIT_VXLAN_RESERVED, 0) else {
         return (0, 0);
@@ -204,40 +208,49 @@ fn ignored(bench: &mut Bench) -> (u64, u64) {
 
 #[test]
 fn reserved_bits_are_ignored_and_counted() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let plain = vec![
         ("over IPv4", over4(), to_namespace(&udp4(&DB, &API))),
         ("over IPv6", over6(), to_namespace(&udp6(&DB, &API))),
     ];
-    bench.remembered("from_underlay", plain);
-    assert_eq!(ignored(&mut bench), (0, 0), "normal packets have no reserved bits set");
+    harness.table_cached("from_underlay", plain);
+    assert_eq!(
+        ignored(&mut harness),
+        (0, 0),
+        "normal packets have no reserved bits set"
+    );
     let mut expected = (0, 0);
-    for (packet, fate) in reserved() {
+    for (packet, outcome) in reserved() {
         for what in ["of a known flow", "again"] {
-            assert_eq!(bench.fate("from_underlay", what, &packet, Context::default()), fate);
+            assert_eq!(
+                harness.fate("from_underlay", what, &packet, Context::default()),
+                outcome
+            );
             expected = (expected.0 + 1, expected.1 + packet.len() as u64);
-            assert_eq!(ignored(&mut bench), expected, "{what}: {:02x?}", &packet[VXLAN4..]);
+            assert_eq!(ignored(&mut harness), expected, "{what}: {:02x?}", &packet[VXLAN4..]);
         }
     }
 }
 
 #[test]
 fn strict_mode_drops_reserved_bits() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    let kernel = bench.kernel() | KERNEL_STRICT;
-    bench.settings(Settings {
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    let kernel = harness.kernel_flags() | KERNEL_STRICT;
+    harness.settings(Settings {
         kernel,
         ..book::settings()
     });
     let plain = vec![("nothing reserved", over4(), to_namespace(&udp4(&DB, &API)))];
-    bench.table("from_underlay", plain);
+    harness.table("from_underlay", plain);
     let rows = reserved();
     let rows = rows
         .into_iter()
-        .map(|(packet, _)| ("reserved", packet, nobody(Reason::VxlanReserved)));
-    bench.table("from_underlay", rows.collect());
+        .map(|(packet, _)| ("reserved", packet, unattributed(Reason::VxlanReserved)));
+    harness.table("from_underlay", rows.collect());
     assert_eq!(
-        ignored(&mut bench),
+        ignored(&mut harness),
         (0, 0),
         "dropped packets are not counted as ignored"
     );
@@ -245,32 +258,32 @@ fn strict_mode_drops_reserved_bits() {
 
 #[test]
 fn gso_packets_may_have_oversized_outer_lengths() {
-    let Some(bench) = Bench::new() else { return };
+    let Some(harness) = Harness::new() else { return };
     let context = Context {
         segment: 1000,
         ..Context::default()
     };
     // A length that does not fit in 16 bits is written as 0xffff, or as 0 in IPv6.
-    let four = resummed(with(with(over4(), TOTAL_LENGTH, |_| 0xffff), UDP_LENGTH4, |_| 0xffff));
+    let four = with_valid_checksum(with(with(over4(), TOTAL_LENGTH, |_| 0xffff), UDP_LENGTH4, |_| 0xffff));
     let six = with(with(over6(), PAYLOAD_LENGTH, |_| 0), UDP_LENGTH6, |_| 0xffff);
     for (what, packet) in [("IPv4", four), ("IPv6", six)] {
-        let fate = bench.fate("from_underlay", what, &packet, context);
+        let outcome = harness.fate("from_underlay", what, &packet, context);
         // Decapsulation may fail under `BPF_PROG_TEST_RUN`. It comes after the length checks, so they passed.
         let tried = Fate::Dropped(Reason::Kernel, RED_DOMAIN, API.endpoint);
         assert!(
-            matches!(fate, Fate::Redirected(..)) || fate == tried,
-            "{what}: {fate:?}"
+            matches!(outcome, Fate::Redirected(..)) || outcome == tried,
+            "{what}: {outcome:?}"
         );
     }
 }
 
 #[test]
 fn padding_after_outer_packet_is_accepted() {
-    let Some(bench) = Bench::on_devices() else { return };
+    let Some(harness) = Harness::on_devices() else { return };
     let inner = udp4(&DB, &API);
     let padded = |packet: Vec<u8>| [packet, vec![0; 4]].concat();
     let frame = padded(inner.clone());
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("over IPv4", padded(over4()), to_namespace(&frame)),

@@ -9,35 +9,35 @@ use datapath_common::connection::State;
 use datapath_common::punt::{KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
 use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, PORT_STANDBY, Port, Reason};
 
-use crate::bench::{Bench, Context};
 use crate::book::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::connections::key;
-use crate::ear::Ear;
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{ethernet, ip4, udp4, udp4_ports, udp6_ports};
-use crate::rules::{ALLOW, DENY, rules};
+use crate::harness::{Context, Harness};
+use crate::rules::{ALLOW, DENY, set_rules};
+use crate::sniffer::Sniffer;
 
 const KIND: u32 = 77;
 const UDP: u32 = 17;
 
-fn bench(action: u32) -> Option<Bench> {
-    let mut bench = Bench::new()?;
+fn punt_harness(action: u32) -> Option<Harness> {
+    let mut harness = Harness::new()?;
     for port in [53, 67] {
         let key = PuntKey {
             vni: RED,
             protocol: UDP,
             port,
         };
-        bench.put("PUNT_RULES", key, PuntRule { kind: KIND, action });
+        harness.put("PUNT_RULES", key, PuntRule { kind: KIND, action });
     }
     // Drain the punts that earlier tests left.
-    punted(&mut bench);
-    Some(bench)
+    punted(&mut harness);
+    Some(harness)
 }
 
 /// Drains the punt ring buffer, returning each record's header words and frame.
-fn punted(bench: &mut Bench) -> Vec<([u32; 6], Vec<u8>)> {
-    let mut ring = RingBuf::<&mut MapData>::try_from(bench.map("PUNTS")).expect("a ring buffer");
+fn punted(harness: &mut Harness) -> Vec<([u32; 6], Vec<u8>)> {
+    let mut ring = RingBuf::<&mut MapData>::try_from(harness.map("PUNTS")).expect("a ring buffer");
     let mut all = Vec::new();
     while let Some(record) = ring.next() {
         let (header, frame) = record.split_at(size_of::<PuntHeader>());
@@ -59,86 +59,90 @@ pub(crate) fn injected(header: [u32; 6], frame: &[u8]) -> Vec<u8> {
 }
 
 /// Runs a frame and returns whether it was consumed: neither forwarded nor counted as a drop.
-fn taken(bench: &Bench, frame: &[u8]) -> bool {
-    let before = bench.drops();
-    let (verdict, ..) = bench.run("from_endpoint", frame, Context::default()).unwrap();
-    verdict == 2 && bench.drops() == before
+fn is_consumed(harness: &Harness, frame: &[u8]) -> bool {
+    let before = harness.drops();
+    let (verdict, ..) = harness.run("from_endpoint", frame, Context::default()).unwrap();
+    verdict == 2 && harness.drops() == before
 }
 
 #[test]
 fn matching_packets_are_punted() {
-    let Some(mut bench) = bench(PUNT_TAKE) else { return };
+    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
+        return;
+    };
     let other = udp4_ports(&WEB, &API, (1, 54), b"");
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![("another port", other.clone(), to_namespace(&other))],
     );
-    assert_eq!(punted(&mut bench), vec![]);
+    assert_eq!(punted(&mut harness), vec![]);
 
     let six = udp6_ports(&WEB, &DB, (5000, 53), b"?");
-    let nobody = Workload { v4: [0; 4], ..WEB };
-    let everybody = Workload {
+    let unspecified = Workload { v4: [0; 4], ..WEB };
+    let broadcast = Workload {
         mac: BROADCAST,
         v4: [255; 4],
         v6: ALL_NODES,
         ..API
     };
-    let discover = udp4_ports(&nobody, &everybody, (68, 67), b"discover");
+    let discover = udp4_ports(&unspecified, &broadcast, (68, 67), b"discover");
     for frame in [udp4(&WEB, &API), six, discover] {
-        assert!(taken(&bench, &frame));
-        assert_eq!(punted(&mut bench), vec![(header(WEB.endpoint, &frame), frame)]);
+        assert!(is_consumed(&harness, &frame));
+        assert_eq!(punted(&mut harness), vec![(header(WEB.endpoint, &frame), frame)]);
     }
-    assert_eq!(bench.flows(), 1, "only the unpunted flow is cached");
+    assert_eq!(harness.flows(), 1, "only the unpunted flow is cached");
 
     let spoofed = udp4(&Workload { v4: DB.v4, ..WEB }, &API);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![("of another's address", spoofed, dropped(Reason::SourceAddress))],
     );
     let long = udp4_ports(&WEB, &API, (1, 53), &[8; 2500]);
-    assert!(taken(&bench, &long));
-    let [(header, frame)]: [_; 1] = punted(&mut bench).try_into().unwrap();
+    assert!(is_consumed(&harness, &long));
+    let [(header, frame)]: [_; 1] = punted(&mut harness).try_into().unwrap();
     assert_eq!((header[4], header[5]), (2542, PUNT_BYTES as u32));
     assert_eq!(frame[..], long[..PUNT_BYTES], "a long frame is truncated to PUNT_BYTES");
 
-    rules(&mut bench, &[DENY], &[ALLOW]);
-    bench.table(
+    set_rules(&mut harness, &[DENY], &[ALLOW]);
+    harness.table(
         "from_endpoint",
         vec![("denied", udp4(&WEB, &API), dropped(Reason::Policy))],
     );
-    rules(&mut bench, &[ALLOW], &[ALLOW]);
-    bench.exhaust(WEB.endpoint, LIMIT_PUNT);
-    bench.table(
+    set_rules(&mut harness, &[ALLOW], &[ALLOW]);
+    harness.exhaust(WEB.endpoint, LIMIT_PUNT);
+    harness.table(
         "from_endpoint",
         vec![("too many", udp4(&WEB, &API), dropped(Reason::RateLimit))],
     );
-    assert_eq!(punted(&mut bench), vec![]);
+    assert_eq!(punted(&mut harness), vec![]);
 }
 
 #[test]
 fn copied_packet_is_also_forwarded() {
-    let Some(mut bench) = bench(PUNT_COPY) else { return };
+    let Some(mut harness) = punt_harness(PUNT_COPY) else {
+        return;
+    };
     let frame = udp4(&WEB, &API);
-    bench.table("from_endpoint", vec![("copied", frame.clone(), to_namespace(&frame))]);
+    harness.table("from_endpoint", vec![("copied", frame.clone(), to_namespace(&frame))]);
     let record = (header(WEB.endpoint, &frame), frame.clone());
     assert_eq!(
-        punted(&mut bench),
+        punted(&mut harness),
         vec![record.clone(), record],
         "each packet is copied"
     );
-    bench.exhaust(WEB.endpoint, LIMIT_PUNT);
-    bench.table("from_endpoint", vec![("too many", frame.clone(), to_namespace(&frame))]);
-    assert_eq!(punted(&mut bench), vec![]);
+    harness.exhaust(WEB.endpoint, LIMIT_PUNT);
+    harness.table("from_endpoint", vec![("too many", frame.clone(), to_namespace(&frame))]);
+    assert_eq!(punted(&mut harness), vec![]);
 }
 
 #[test]
 fn injected_packets_are_validated_and_delivered() {
-    let Some(bench) = bench(PUNT_TAKE) else { return };
+    let Some(harness) = punt_harness(PUNT_TAKE) else { return };
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
     let to_web = |frame: &[u8]| injected(header(WEB.endpoint, frame), frame);
     let to_vm = udp4_ports(&API, &VM, (53, 40_000), b"the answer");
     let for_web = |reason| Fate::Dropped(reason, RED_DOMAIN, WEB.endpoint);
-    bench.table(
+    harness.table(
         "from_punt",
         vec![
             ("IPv4", to_web(&answer), to_host_side(&answer)),
@@ -159,7 +163,7 @@ fn injected_packets_are_validated_and_delivered() {
             ),
             (
                 "to nobody",
-                to_web(&udp4(&API, &book::NOBODY)),
+                to_web(&udp4(&API, &book::UNASSIGNED)),
                 for_web(Reason::UnknownDestination),
             ),
             ("not here", to_web(&udp4(&API, &DB)), for_web(Reason::NotHere)),
@@ -181,63 +185,67 @@ fn injected_packets_are_validated_and_delivered() {
         ],
     );
     let six = udp6_ports(&API, &WEB, (53, 40_000), b"the answer");
-    bench.table("from_punt", vec![("IPv6", to_web(&six), to_host_side(&six))]);
+    harness.table("from_punt", vec![("IPv6", to_web(&six), to_host_side(&six))]);
 }
 
 #[test]
 fn injected_packets_are_subject_to_policy_and_conntrack() {
-    let Some(mut bench) = bench(PUNT_TAKE) else { return };
-    rules(&mut bench, &[ALLOW], &[DENY]);
+    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
+        return;
+    };
+    set_rules(&mut harness, &[ALLOW], &[DENY]);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
     let packet = injected(header(WEB.endpoint, &answer), &answer);
     let denied = Fate::Dropped(Reason::Policy, RED_DOMAIN, WEB.endpoint);
-    bench.table("from_punt", vec![("unasked", packet.clone(), denied.clone())]);
-    assert!(taken(&bench, &udp4(&WEB, &API)));
+    harness.table("from_punt", vec![("unasked", packet.clone(), denied.clone())]);
+    assert!(is_consumed(&harness, &udp4(&WEB, &API)));
     let tuple = key(UDP, &WEB, &API, (40_000, 53));
-    assert_eq!(bench.connection(tuple).unwrap().state, State::OneWay as u32);
-    bench.table("from_punt", vec![("the answer", packet.clone(), to_host_side(&answer))]);
-    assert_eq!(bench.connection(tuple).unwrap().state, State::TwoWay as u32);
-    bench.port(Some(Port {
+    assert_eq!(harness.connection(tuple).unwrap().state, State::OneWay as u32);
+    harness.table("from_punt", vec![("the answer", packet.clone(), to_host_side(&answer))]);
+    assert_eq!(harness.connection(tuple).unwrap().state, State::TwoWay as u32);
+    harness.port(Some(Port {
         endpoint: WEB.endpoint,
         ..book::port(RED, RED_DOMAIN)
     }));
-    rules(&mut bench, &[DENY], &[DENY]);
-    bench.table("from_punt", vec![("denied after a rule change", packet, denied)]);
+    set_rules(&mut harness, &[DENY], &[DENY]);
+    harness.table("from_punt", vec![("denied after a rule change", packet, denied)]);
 }
 
 /// Regression: an injected packet was charged to its source MAC address in the previous packet's segment.
 #[test]
 fn injected_packet_is_charged_to_its_own_sender() {
-    let Some(mut bench) = bench(PUNT_TAKE) else { return };
+    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
+        return;
+    };
     let answer = udp4_ports(&API, &WEB, (54, 40_000), b"unasked");
     let packet = injected(header(WEB.endpoint, &answer), &answer);
     let port = |vni, domain| Port {
         endpoint: WEB.endpoint,
         ..book::port(vni, domain)
     };
-    bench.port(Some(port(BLUE, BLUE_DOMAIN)));
-    let _ = bench.fate(
+    harness.port(Some(port(BLUE, BLUE_DOMAIN)));
+    let _ = harness.fate(
         "from_endpoint",
         "in another segment",
         &udp4(&WEB, &API),
         Context::default(),
     );
-    bench.port(Some(port(RED, RED_DOMAIN)));
+    harness.port(Some(port(RED, RED_DOMAIN)));
     let [own, other] = [RED, BLUE].map(|vni| LimitKey {
-        endpoint: bench.remote_station(vni, API.mac),
+        endpoint: harness.remote_station(vni, API.mac),
         kind: LIMIT_CONNECTIONS,
     });
-    assert!(bench.limit(own).is_none() && bench.limit(other).is_none());
-    bench.table("from_punt", vec![("opened", packet, to_host_side(&answer))]);
-    assert!(bench.limit(own).is_some() && bench.limit(other).is_none());
+    assert!(harness.limit(own).is_none() && harness.limit(other).is_none());
+    harness.table("from_punt", vec![("opened", packet, to_host_side(&answer))]);
+    assert!(harness.limit(own).is_some() && harness.limit(other).is_none());
 }
 
 #[test]
 fn punt_api_receives_and_delivers_packets() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let name = format!("punt{}", std::process::id());
     #[expect(deprecated, reason = "the first punt channel must keep working")]
-    let mut punts = Punts::open(bench.ebpf_mut(), &name).unwrap();
+    let mut punts = Punts::open(harness.ebpf_mut(), &name).unwrap();
     let key = PuntKey {
         vni: RED,
         protocol: UDP,
@@ -249,9 +257,9 @@ fn punt_api_receives_and_delivers_packets() {
     };
     // Drain the punts that earlier tests left.
     while punts.receive().is_some() {}
-    punts.ask(key, rule).unwrap();
+    punts.add_rule(key, rule).unwrap();
     let frame = udp4(&WEB, &API);
-    assert!(taken(&bench, &frame));
+    assert!(is_consumed(&harness, &frame));
     let Punted {
         domain,
         endpoint,
@@ -266,7 +274,7 @@ fn punt_api_receives_and_delivers_packets() {
     );
     assert_eq!((got, punts.receive()), (frame.clone(), None));
 
-    let ear = Ear::new();
+    let sniffer = Sniffer::new();
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"by the channel to a workload");
     let to = Receiver {
         domain: RED_DOMAIN,
@@ -274,21 +282,21 @@ fn punt_api_receives_and_delivers_packets() {
         vni: RED,
     };
     punts.deliver(to, &answer).unwrap();
-    let mut heard = Vec::new();
+    let mut captured = Vec::new();
     for _ in 0..500 {
-        heard.extend(ear.heard(b"by the channel to a workload"));
-        if !heard.is_empty() {
+        captured.extend(sniffer.frames_containing(b"by the channel to a workload"));
+        if !captured.is_empty() {
             break;
         }
         thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(heard, vec![answer.clone()]);
+    assert_eq!(captured, vec![answer.clone()]);
     assert!(
         punts.deliver(to, &answer[..13]).is_err(),
         "shorter than an Ethernet header"
     );
     drop(punts);
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![("the punt rule is gone", frame.clone(), to_namespace(&frame))],
     );
@@ -296,11 +304,13 @@ fn punt_api_receives_and_delivers_packets() {
 
 #[test]
 fn standby_port_punts_and_forwards_nothing() {
-    let Some(mut bench) = bench(PUNT_COPY) else { return };
-    let ports = aya::maps::HashMap::<_, u32, Port>::try_from(bench.map("PORTS")).unwrap();
+    let Some(mut harness) = punt_harness(PUNT_COPY) else {
+        return;
+    };
+    let ports = aya::maps::HashMap::<_, u32, Port>::try_from(harness.map("PORTS")).unwrap();
     let ports: Vec<_> = ports.iter().map(Result::unwrap).collect();
     for (ifindex, port) in ports {
-        bench.put(
+        harness.put(
             "PORTS",
             ifindex,
             Port {
@@ -310,17 +320,17 @@ fn standby_port_punts_and_forwards_nothing() {
         );
     }
     let foreign = udp4(&Workload { mac: DB.mac, ..WEB }, &API);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![("another MAC", foreign, dropped(Reason::SourceMac))],
     );
-    assert_eq!(punted(&mut bench), vec![]);
-    bench.table(
+    assert_eq!(punted(&mut harness), vec![]);
+    harness.table(
         "from_endpoint",
         vec![("the guest", udp4(&WEB, &API), dropped(Reason::Standby))],
     );
     assert_eq!(
-        punted(&mut bench)[0].0[..4],
+        punted(&mut harness)[0].0[..4],
         [RED_DOMAIN, WEB.endpoint, RED, KIND_STANDBY]
     );
 }

@@ -6,12 +6,12 @@ use datapath_common::{
     LimitKey, RATE_CONNECTIONS, Reason,
 };
 
-use crate::bench::{Bench, Context};
 use crate::book::{API, DB, RED, WEB, Workload};
 use crate::connections::key;
 use crate::fate::{dropped, to_namespace};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags, udp4, udp4_ports};
-use crate::rules::{ALLOW, DENY, leaves, rules};
+use crate::harness::{Context, Harness};
+use crate::rules::{ALLOW, DENY, is_forwarded, set_rules};
 
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
@@ -20,9 +20,9 @@ const ACK: u8 = 0x10;
 const PORTS: usize = 14 + 20;
 /// More entries than `HALF_OPEN` and `FLOWS` hold.
 const MANY: u32 = 140_000;
-/// A reduced map size. `MORE` exceeds it.
-const FEW: u32 = 4096;
-const MORE: u16 = 6000;
+/// A reduced map size. `OVERFILL` exceeds it.
+const SMALL_MAP: u32 = 4096;
+const OVERFILL: u16 = 6000;
 
 fn back(inner: &[u8]) -> Vec<u8> {
     Tunnel::inbound(RED).by_b(inner)
@@ -30,11 +30,11 @@ fn back(inner: &[u8]) -> Vec<u8> {
 
 #[test]
 fn slow_path_is_rate_limited() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &API);
-    bench.remembered("from_endpoint", vec![("known", frame.clone(), to_namespace(&frame))]);
-    bench.exhaust(WEB.endpoint, LIMIT_SLOW);
-    bench.table(
+    harness.table_cached("from_endpoint", vec![("known", frame.clone(), to_namespace(&frame))]);
+    harness.exhaust(WEB.endpoint, LIMIT_SLOW);
+    harness.table(
         "from_endpoint",
         vec![
             ("a flow that is known", frame.clone(), to_namespace(&frame)),
@@ -49,119 +49,122 @@ fn slow_path_is_rate_limited() {
 
 #[test]
 fn connections_above_rate_go_to_overflow_table() {
-    let Some(mut bench) = Bench::new() else { return };
-    bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
+    let Some(mut harness) = Harness::new() else { return };
+    harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(17, &WEB, &DB, (5000, 53));
     let question = udp4_ports(&WEB, &DB, (5000, 53), b"?");
     for what in ["the first", "the second"] {
-        assert!(leaves(&bench, what, &question), "{what}: the packet is still forwarded");
-        assert_eq!(bench.trace().fast, 0, "{what}: nothing is cached");
+        assert!(
+            is_forwarded(&harness, what, &question),
+            "{what}: the packet is still forwarded"
+        );
+        assert_eq!(harness.trace().fast, 0, "{what}: nothing is cached");
     }
-    let crowded = bench.connection_in("CROWDED", tuple).unwrap();
+    let crowded = harness.connection_in("CROWDED", tuple).unwrap();
     assert_eq!((crowded.state, crowded.endpoint), (State::OneWay as u32, CROWD));
-    assert_eq!(bench.connection_in("HALF_OPEN", tuple), None);
-    assert_eq!(bench.flows(), 0);
+    assert_eq!(harness.connection_in("HALF_OPEN", tuple), None);
+    assert_eq!(harness.flows(), 0);
 
     let answer = udp4_ports(&DB, &WEB, (53, 5000), b"!");
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("the answer", back(&answer), to_namespace(&answer))],
     );
-    assert!(bench.permanent(tuple));
-    assert_eq!(bench.connection_in("CROWDED", tuple), None);
+    assert!(harness.is_in_connections(tuple));
+    assert_eq!(harness.connection_in("CROWDED", tuple), None);
     for fast in [0, 1] {
-        assert!(leaves(&bench, "the next question", &question));
-        assert_eq!(bench.trace().fast, fast, "cached once the connection is established");
+        assert!(is_forwarded(&harness, "the next question", &question));
+        assert_eq!(harness.trace().fast, fast, "cached once the connection is established");
     }
 
     // A remote sender has its own quota.
     let inward = udp4_ports(&DB, &WEB, (7, 8), b"?");
-    let station = bench.remote_station(RED, DB.mac);
-    bench.exhaust(station, LIMIT_CONNECTIONS);
-    bench.table(
+    let station = harness.remote_station(RED, DB.mac);
+    harness.exhaust(station, LIMIT_CONNECTIONS);
+    harness.table(
         "from_underlay",
         vec![("from a remote sender", back(&inward), to_namespace(&inward))],
     );
-    assert!(bench.connection_in("CROWDED", key(17, &DB, &WEB, (7, 8))).is_some());
+    assert!(harness.connection_in("CROWDED", key(17, &DB, &WEB, (7, 8))).is_some());
 }
 
 #[test]
 fn handshake_completes_from_overflow_table() {
-    let Some(mut bench) = Bench::new() else { return };
-    bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
+    let Some(mut harness) = Harness::new() else { return };
+    harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
-    assert!(leaves(&bench, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
+    assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
     let both = tcp4_back(&DB, &WEB, SYN | ACK);
-    bench.table("from_underlay", vec![("SYN|ACK", back(&both), to_namespace(&both))]);
+    harness.table("from_underlay", vec![("SYN|ACK", back(&both), to_namespace(&both))]);
     assert_eq!(
-        bench.connection_in("CROWDED", tuple).unwrap().state,
+        harness.connection_in("CROWDED", tuple).unwrap().state,
         State::Opened as u32
     );
-    assert!(leaves(&bench, "ACK", &tcp4_flags(&WEB, &DB, ACK)));
+    assert!(is_forwarded(&harness, "ACK", &tcp4_flags(&WEB, &DB, ACK)));
     assert_eq!(
-        bench.connection_in("CONNECTIONS", tuple).unwrap().state,
+        harness.connection_in("CONNECTIONS", tuple).unwrap().state,
         State::Established as u32
     );
-    assert_eq!(bench.connection_in("CROWDED", tuple), None);
-    assert_eq!(bench.established(WEB.endpoint), 1);
+    assert_eq!(harness.connection_in("CROWDED", tuple), None);
+    assert_eq!(harness.established(WEB.endpoint), 1);
 }
 
 #[test]
 fn overflow_connection_replaces_expired_one_with_same_tuple() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ended = Connection {
-        seen: bench.seconds().saturating_sub(State::Closed.timeout() + 5),
+        seen: harness.seconds().saturating_sub(State::Closed.timeout() + 5),
         state: State::Closed as u32,
         endpoint: 0,
     };
-    bench.put_half_open(tuple, ended);
-    bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
-    assert!(leaves(&bench, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
+    harness.put_half_open(tuple, ended);
+    harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
+    assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
     let both = tcp4_back(&DB, &WEB, SYN | ACK);
-    bench.table("from_underlay", vec![("SYN|ACK", back(&both), to_namespace(&both))]);
-    assert!(leaves(&bench, "ACK", &tcp4_flags(&WEB, &DB, ACK)));
+    harness.table("from_underlay", vec![("SYN|ACK", back(&both), to_namespace(&both))]);
+    assert!(is_forwarded(&harness, "ACK", &tcp4_flags(&WEB, &DB, ACK)));
     assert_eq!(
-        bench.connection_in("CONNECTIONS", tuple).unwrap().state,
+        harness.connection_in("CONNECTIONS", tuple).unwrap().state,
         State::Established as u32
     );
 }
 
 #[test]
 fn closed_connection_is_not_cached_again() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let tuple = key(6, &WEB, &DB, (40_001, 80));
-    assert!(leaves(&bench, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
+    assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
     for (what, flags) in [("SYN|ACK", SYN | ACK), ("FIN|ACK", FIN | ACK)] {
         let answer = tcp4_back(&DB, &WEB, flags);
-        bench.table("from_underlay", vec![(what, back(&answer), to_namespace(&answer))]);
-        assert!(leaves(&bench, what, &tcp4_flags(&WEB, &DB, ACK)));
+        harness.table("from_underlay", vec![(what, back(&answer), to_namespace(&answer))]);
+        assert!(is_forwarded(&harness, what, &tcp4_flags(&WEB, &DB, ACK)));
     }
-    assert_eq!(bench.flows(), 2, "both ways");
-    assert!(leaves(&bench, "FIN|ACK", &tcp4_flags(&WEB, &DB, FIN | ACK)));
+    assert_eq!(harness.flows(), 2, "both ways");
+    assert!(is_forwarded(&harness, "FIN|ACK", &tcp4_flags(&WEB, &DB, FIN | ACK)));
     assert_eq!(
-        bench.connection_in("CROWDED", tuple).unwrap().state,
+        harness.connection_in("CROWDED", tuple).unwrap().state,
         State::Closed as u32
     );
-    assert_eq!(bench.flows(), 1, "the last FIN removes its sender's flow");
-    bench.forget_flows();
+    assert_eq!(harness.flows(), 1, "the last FIN removes its sender's flow");
+    harness.clear_flows();
     let last = tcp4_back(&DB, &WEB, ACK);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("the last ACK", back(&last), to_namespace(&last))],
     );
-    assert_eq!(bench.flows(), 0);
+    assert_eq!(harness.flows(), 0);
 }
 
 /// Opens a connection from `opener` between `WEB` and `DB`, and half-closes it with a FIN from `first`.
-fn half_closed(bench: &Bench, opener: &Workload, first: &Workload) {
+fn half_closed(harness: &Harness, opener: &Workload, first: &Workload) {
     let web = |what: &str, flags: u8| {
         let frame = if opener.endpoint == WEB.endpoint {
             tcp4_flags(&WEB, &DB, flags)
         } else {
             tcp4_back(&WEB, &DB, flags)
         };
-        assert!(leaves(bench, what, &frame));
+        assert!(is_forwarded(harness, what, &frame));
     };
     let db = |what: &str, flags: u8| {
         let frame = if opener.endpoint == WEB.endpoint {
@@ -169,7 +172,7 @@ fn half_closed(bench: &Bench, opener: &Workload, first: &Workload) {
         } else {
             tcp4_flags(&DB, &WEB, flags)
         };
-        bench.table("from_underlay", vec![(what, back(&frame), to_namespace(&frame))]);
+        harness.table("from_underlay", vec![(what, back(&frame), to_namespace(&frame))]);
     };
     if opener.endpoint == WEB.endpoint {
         web("SYN", SYN);
@@ -189,163 +192,178 @@ fn half_closed(bench: &Bench, opener: &Workload, first: &Workload) {
 
 #[test]
 fn closing_a_connection_costs_no_token() {
-    let Some(mut bench) = Bench::new() else { return };
-    half_closed(&bench, &DB, &DB);
+    let Some(mut harness) = Harness::new() else { return };
+    half_closed(&harness, &DB, &DB);
     let tuple = key(6, &DB, &WEB, (40_001, 80));
-    assert!(bench.permanent(tuple));
-    bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
-    assert!(leaves(&bench, "FIN|ACK", &tcp4_back(&WEB, &DB, FIN | ACK)));
-    let closed = bench.connection_in("CROWDED", tuple).unwrap();
+    assert!(harness.is_in_connections(tuple));
+    harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
+    assert!(is_forwarded(&harness, "FIN|ACK", &tcp4_back(&WEB, &DB, FIN | ACK)));
+    let closed = harness.connection_in("CROWDED", tuple).unwrap();
     assert_eq!((closed.state, closed.endpoint), (State::Closed as u32, CROWD));
-    assert_eq!(bench.connection_in("HALF_OPEN", tuple), None);
+    assert_eq!(harness.connection_in("HALF_OPEN", tuple), None);
 
     let theirs = LimitKey {
-        endpoint: bench.remote_station(RED, DB.mac),
+        endpoint: harness.remote_station(RED, DB.mac),
         kind: LIMIT_CONNECTIONS,
     };
     let held = Bucket {
         tokens: 5000,
         filled: u64::MAX,
     };
-    bench.put("LIMITS", theirs, held);
+    harness.put("LIMITS", theirs, held);
     let ours = LimitKey {
         endpoint: WEB.endpoint,
         ..theirs
     };
-    bench.put("LIMITS", ours, held);
-    half_closed(&bench, &WEB, &WEB);
+    harness.put("LIMITS", ours, held);
+    half_closed(&harness, &WEB, &WEB);
     let finish = tcp4_back(&DB, &WEB, FIN | ACK);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("their FIN|ACK", back(&finish), to_namespace(&finish))],
     );
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     assert_eq!(
-        bench.connection_in("CROWDED", tuple).unwrap().state,
+        harness.connection_in("CROWDED", tuple).unwrap().state,
         State::Closed as u32
     );
-    assert_eq!(bench.connection_in("HALF_OPEN", tuple), None);
+    assert_eq!(harness.connection_in("HALF_OPEN", tuple), None);
     assert_eq!(
-        bench.limit(theirs).unwrap().tokens,
+        harness.limit(theirs).unwrap().tokens,
         5000,
         "the closing end pays nothing"
     );
-    assert_eq!(bench.limit(ours).unwrap().tokens, 4000, "the opening end pays once");
+    assert_eq!(harness.limit(ours).unwrap().tokens, 4000, "the opening end pays once");
 }
 
 #[test]
 fn closed_connections_do_not_evict_half_open_ones() {
-    let Some(mut bench) = Bench::sized(&[("HALF_OPEN", FEW), ("CROWDED", FEW)]) else {
+    let Some(mut harness) = Harness::sized(&[("HALF_OPEN", SMALL_MAP), ("CROWDED", SMALL_MAP)]) else {
         return;
     };
     let theirs = udp4_ports(&DB, &WEB, (7, 8), b"?");
-    bench.table("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
+    harness.table("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
     let halfway = Connection {
-        seen: bench.seconds(),
+        seen: harness.seconds(),
         state: State::ClosingByResponder as u32,
         endpoint: WEB.endpoint,
     };
     let mut finish = tcp4_flags(&WEB, &DB, FIN | ACK);
-    for port in 0..MORE {
+    for port in 0..OVERFILL {
         let tuple = key(6, &WEB, &DB, (port, 80));
-        bench.put("CONNECTIONS", tuple, halfway);
+        harness.put("CONNECTIONS", tuple, halfway);
         finish[PORTS..PORTS + 2].copy_from_slice(&port.to_be_bytes());
-        let (verdict, ..) = bench.run("from_endpoint", &finish, Context::default()).unwrap();
+        let (verdict, ..) = harness.run("from_endpoint", &finish, Context::default()).unwrap();
         assert_eq!(verdict, 7, "it can be closed: {port}");
-        assert!(!bench.permanent(tuple), "it is closed: {port}");
+        assert!(!harness.is_in_connections(tuple), "it is closed: {port}");
     }
     assert!(
-        bench.connection_in("HALF_OPEN", key(17, &DB, &WEB, (7, 8))).is_some(),
+        harness.connection_in("HALF_OPEN", key(17, &DB, &WEB, (7, 8))).is_some(),
         "the other sender's half-open connection survives"
     );
 }
 
 #[test]
 fn closed_connections_tuple_can_be_reused() {
-    let Some(bench) = Bench::new() else { return };
-    half_closed(&bench, &WEB, &WEB);
+    let Some(harness) = Harness::new() else { return };
+    half_closed(&harness, &WEB, &WEB);
     let finish = tcp4_back(&DB, &WEB, FIN | ACK);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("their FIN|ACK", back(&finish), to_namespace(&finish))],
     );
     let tuple = key(6, &WEB, &DB, (40_001, 80));
-    assert!(!bench.permanent(tuple));
-    assert_eq!(bench.established(WEB.endpoint), 0);
-    half_closed(&bench, &WEB, &DB);
+    assert!(!harness.is_in_connections(tuple));
+    assert_eq!(harness.established(WEB.endpoint), 0);
+    half_closed(&harness, &WEB, &DB);
     assert_eq!(
-        bench.connection_in("CONNECTIONS", tuple).unwrap().state,
+        harness.connection_in("CONNECTIONS", tuple).unwrap().state,
         State::ClosingByResponder as u32
     );
-    assert_eq!(bench.connection_in("CROWDED", tuple), None);
-    assert_eq!(bench.established(WEB.endpoint), 1);
+    assert_eq!(harness.connection_in("CROWDED", tuple), None);
+    assert_eq!(harness.established(WEB.endpoint), 1);
 }
 
 #[test]
 fn established_connections_count_against_quota() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules(&mut bench, &[ALLOW], &[ALLOW]);
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules(&mut harness, &[ALLOW], &[ALLOW]);
     let most = u64::from(ESTABLISHED_MAX);
-    let open = |bench: &mut Bench, port: u16| -> ConnectionKey {
-        assert!(leaves(bench, "a question", &udp4_ports(&WEB, &DB, (port, 53), b"?")));
+    let open = |harness: &mut Harness, port: u16| -> ConnectionKey {
+        assert!(is_forwarded(
+            harness,
+            "a question",
+            &udp4_ports(&WEB, &DB, (port, 53), b"?")
+        ));
         let answer = udp4_ports(&DB, &WEB, (53, port), b"!");
-        bench.table(
+        harness.table(
             "from_underlay",
             vec![("its answer", back(&answer), to_namespace(&answer))],
         );
         let tuple = key(17, &WEB, &DB, (port, 53));
-        bench.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (port, 53), b"?"));
+        harness.continue_flow(tuple, "from_endpoint", &udp4_ports(&WEB, &DB, (port, 53), b"?"));
         tuple
     };
-    let first = open(&mut bench, 1000);
+    let first = open(&mut harness, 1000);
     assert_eq!(
-        bench.connection_in("CONNECTIONS", first).unwrap().endpoint,
+        harness.connection_in("CONNECTIONS", first).unwrap().endpoint,
         WEB.endpoint
     );
-    assert_eq!(bench.established(WEB.endpoint), 1);
+    assert_eq!(harness.established(WEB.endpoint), 1);
     let inward = udp4_ports(&DB, &WEB, (7, 8), b"?");
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("of another host", back(&inward), to_namespace(&inward))],
     );
-    assert!(leaves(&bench, "its answer", &udp4_ports(&WEB, &DB, (8, 7), b"!")));
-    assert!(bench.permanent(key(17, &DB, &WEB, (7, 8))));
+    assert!(is_forwarded(
+        &harness,
+        "its answer",
+        &udp4_ports(&WEB, &DB, (8, 7), b"!")
+    ));
+    assert!(harness.is_in_connections(key(17, &DB, &WEB, (7, 8))));
     assert_eq!(
-        bench.established(WEB.endpoint),
+        harness.established(WEB.endpoint),
         1,
         "incoming connections do not use the outgoing quota"
     );
 
-    bench.put("ESTABLISHED", WEB.endpoint, most);
-    let beyond = open(&mut bench, 1001);
+    harness.put("ESTABLISHED", WEB.endpoint, most);
+    let beyond = open(&mut harness, 1001);
     assert!(
-        !bench.permanent(beyond),
+        !harness.is_in_connections(beyond),
         "over quota, the connection is forwarded but stays out of CONNECTIONS"
     );
-    bench.forget_flows();
-    assert!(leaves(
-        &bench,
+    harness.clear_flows();
+    assert!(is_forwarded(
+        &harness,
         "on the slow path again",
         &udp4_ports(&WEB, &DB, (1001, 53), b"?")
     ));
-    assert!(!bench.permanent(beyond), "the connection stays out of CONNECTIONS");
+    assert!(
+        !harness.is_in_connections(beyond),
+        "the connection stays out of CONNECTIONS"
+    );
     assert_eq!(
-        bench.connection_in("HALF_OPEN", beyond).unwrap().state,
+        harness.connection_in("HALF_OPEN", beyond).unwrap().state,
         State::TwoWay as u32
     );
     let full = (AUDIT_CONNECTIONS_FULL.set, AUDIT_CONNECTIONS_FULL.index);
-    assert!(bench.audits()[&full] > 0);
-    bench.put("ESTABLISHED", WEB.endpoint, most - 1);
-    let last = open(&mut bench, 1002);
-    assert!(bench.permanent(last));
-    assert_eq!(bench.established(WEB.endpoint), most);
-    rules(&mut bench, &[DENY], &[ALLOW]);
-    assert!(!leaves(&bench, "denied", &udp4_ports(&WEB, &DB, (1002, 53), b"?")));
+    assert!(harness.audits()[&full] > 0);
+    harness.put("ESTABLISHED", WEB.endpoint, most - 1);
+    let last = open(&mut harness, 1002);
+    assert!(harness.is_in_connections(last));
+    assert_eq!(harness.established(WEB.endpoint), most);
+    set_rules(&mut harness, &[DENY], &[ALLOW]);
+    assert!(!is_forwarded(
+        &harness,
+        "denied",
+        &udp4_ports(&WEB, &DB, (1002, 53), b"?")
+    ));
     assert!(
-        bench.permanent(last),
+        harness.is_in_connections(last),
         "the entry stays, so that a reply cannot open a reversed connection"
     );
-    assert_eq!(bench.established(WEB.endpoint), most);
+    assert_eq!(harness.established(WEB.endpoint), most);
 }
 
 /// Unique source and destination ports for a packet number. The destination is never a well-known port.
@@ -355,31 +373,31 @@ fn ports(number: u32) -> [u8; 4] {
 
 #[test]
 fn port_scan_does_not_evict_other_senders() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     // Host B's workload has a half-open connection and a cached flow.
     let theirs = udp4_ports(&DB, &WEB, (7, 8), b"?");
-    bench.remembered("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
+    harness.table_cached("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
     let mut frame = udp4_ports(&WEB, &API, (0, 0), b"");
     for number in 0..MANY {
         if u64::from(number) == RATE_CONNECTIONS.burst {
             // Under emulation, the bucket refills faster than the test can empty it.
-            bench.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
+            harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
         }
         frame[PORTS..PORTS + 4].copy_from_slice(&ports(number));
-        let (verdict, ..) = bench.run("from_endpoint", &frame, Context::default()).unwrap();
+        let (verdict, ..) = harness.run("from_endpoint", &frame, Context::default()).unwrap();
         assert_eq!(verdict, 7, "packet {number} is forwarded");
     }
     let tuple = key(17, &DB, &WEB, (7, 8));
     assert!(
-        bench.connection_in("HALF_OPEN", tuple).is_some(),
+        harness.connection_in("HALF_OPEN", tuple).is_some(),
         "the other sender's connection survives"
     );
-    bench.table("from_underlay", vec![("after", back(&theirs), to_namespace(&theirs))]);
-    assert_eq!(bench.trace().fast, 1, "the other sender's flow stays cached");
+    harness.table("from_underlay", vec![("after", back(&theirs), to_namespace(&theirs))]);
+    assert_eq!(harness.trace().fast, 1, "the other sender's flow stays cached");
     let [a, b, c, d] = ports(MANY - 1);
     let crowded = key(17, &WEB, &API, (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])));
     assert!(
-        bench.connection_in("CROWDED", crowded).is_some(),
+        harness.connection_in("CROWDED", crowded).is_some(),
         "the last of {MANY} was beyond {RATE_CONNECTIONS:?}"
     );
 }

@@ -4,36 +4,42 @@
 use aya::maps::{HashMap, MapData};
 use datapath_common::{FLOW_ENCAPSULATE, Flow, FlowKey};
 
-use crate::bench::{Bench, Context};
-use crate::book::{API, BLUE_DOMAIN, HOST_B, LOST, VM, WEB};
+use crate::book::{API, BLUE_DOMAIN, HOST_B, UNREACHABLE, VM, WEB};
 use crate::fate::to_namespace;
 use crate::frames::{udp4, udp6};
+use crate::harness::{Context, Harness};
 
 /// All flow cache entries.
-fn remembered(bench: &mut Bench) -> Vec<(FlowKey, Flow)> {
-    let map = HashMap::<&mut MapData, FlowKey, Flow>::try_from(bench.map("FLOWS")).expect("flows");
+fn cached_flows(harness: &mut Harness) -> Vec<(FlowKey, Flow)> {
+    let map = HashMap::<&mut MapData, FlowKey, Flow>::try_from(harness.map("FLOWS")).expect("flows");
     map.iter().map(|entry| entry.expect("the map can be read")).collect()
 }
 
 /// Clears the flow cache, runs a frame from `WEB` and returns the resulting entry.
-fn decided(bench: &mut Bench, frame: &[u8]) -> (FlowKey, Flow) {
-    bench.forget_flows();
-    let _ = bench.fate("from_endpoint", "it is decided", frame, Context::default());
-    let all = remembered(bench);
+fn cache_flow(harness: &mut Harness, frame: &[u8]) -> (FlowKey, Flow) {
+    harness.clear_flows();
+    let _ = harness.fate("from_endpoint", "it is decided", frame, Context::default());
+    let all = cached_flows(harness);
     assert_eq!(all.len(), 1);
     all[0]
 }
 
 #[test]
 fn entry_of_another_flow_is_rejected() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     for (frame, others) in [
-        (udp4(&WEB, &API), [udp4(&WEB, &VM), udp4(&WEB, &LOST), udp6(&WEB, &API)]),
-        (udp6(&WEB, &API), [udp6(&WEB, &VM), udp6(&WEB, &LOST), udp4(&WEB, &API)]),
+        (
+            udp4(&WEB, &API),
+            [udp4(&WEB, &VM), udp4(&WEB, &UNREACHABLE), udp6(&WEB, &API)],
+        ),
+        (
+            udp6(&WEB, &API),
+            [udp6(&WEB, &VM), udp6(&WEB, &UNREACHABLE), udp4(&WEB, &API)],
+        ),
     ] {
-        let (key, own) = decided(&mut bench, &frame);
+        let (key, own) = cache_flow(&mut harness, &frame);
         for other in others {
-            let (_, theirs) = decided(&mut bench, &other);
+            let (_, theirs) = cache_flow(&mut harness, &other);
             // Also test torn reads, which mix fields of two valid entries.
             for taken in [
                 theirs,
@@ -54,21 +60,21 @@ fn entry_of_another_flow_is_rejected() {
                 {
                     continue;
                 }
-                bench.put("FLOWS", key, taken);
-                let fate = bench.fate("from_endpoint", "another flow's entry", &frame, Context::default());
-                assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0), "{taken:?}");
+                harness.put("FLOWS", key, taken);
+                let outcome = harness.fate("from_endpoint", "another flow's entry", &frame, Context::default());
+                assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 0), "{taken:?}");
             }
         }
-        let fate = bench.fate("from_endpoint", "its own", &frame, Context::default());
-        assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 1));
+        let outcome = harness.fate("from_endpoint", "its own", &frame, Context::default());
+        assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 1));
     }
 }
 
 #[test]
 fn partly_overwritten_entry_is_rejected() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &API);
-    let (key, whole) = decided(&mut bench, &frame);
+    let (key, whole) = cache_flow(&mut harness, &frame);
     let [a, b, c] = whole.generations;
     for (what, half) in [
         (
@@ -137,12 +143,12 @@ fn partly_overwritten_entry_is_rejected() {
             },
         ),
     ] {
-        bench.put("FLOWS", key, half);
-        let fate = bench.fate("from_endpoint", what, &frame, Context::default());
-        assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 0), "{what}");
+        harness.put("FLOWS", key, half);
+        let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
+        assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 0), "{what}");
     }
     // The keyed checksum does not cover the time of the last conntrack refresh.
-    bench.put(
+    harness.put(
         "FLOWS",
         key,
         Flow {
@@ -150,6 +156,6 @@ fn partly_overwritten_entry_is_rejected() {
             ..whole
         },
     );
-    let fate = bench.fate("from_endpoint", "an old refresh time", &frame, Context::default());
-    assert_eq!((fate, bench.trace().fast), (to_namespace(&frame), 1));
+    let outcome = harness.fate("from_endpoint", "an old refresh time", &frame, Context::default());
+    assert_eq!((outcome, harness.trace().fast), (to_namespace(&frame), 1));
 }

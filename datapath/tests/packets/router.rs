@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use datapath_common::{Peer, Port, ROUTE_BLACKHOLE, Reason, Route, Segment, mapped, slot};
 
-use crate::bench::{Bench, Context, peer_b4};
 use crate::book::{
-    self, API, APP, FAR_GATEWAY, GATEWAY, GREEN, HOST_B, NOBODY, RED, RED_DOMAIN, ROUTER_MAC, STORE, VACANT, WEB,
+    self, API, APP, FAR_GATEWAY, GATEWAY, GREEN, HOST_B, RED, RED_DOMAIN, ROUTER_MAC, STORE, UNASSIGNED, VACANT, WEB,
     Workload,
 };
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
@@ -14,10 +13,11 @@ use crate::frames::{
     arp, echo4, echo6, icmp_error, ip4, ip6, link_option, neighbour, routed, solicitation, udp4, udp4_ports, udp6,
     udp6_ports, with_ttl,
 };
-use crate::routes::{bench, with_router};
+use crate::harness::{Context, Harness, peer_b4};
+use crate::routes::{router_harness, with_router};
 
 /// The outcome in which the router answers a frame from `WEB` with an ICMP error of the given type and code.
-pub(crate) fn says(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, u8), rest: u32) -> Fate {
+pub(crate) fn router_error(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, u8), rest: u32) -> Fate {
     let (router, kind) = if frame[12..14] == [0x08, 0] {
         (mapped(GATEWAY.v4), v4)
     } else {
@@ -28,13 +28,13 @@ pub(crate) fn says(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, u8), res
 
 #[test]
 fn router_answers_pings_to_all_its_addresses() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = router_harness() else { return };
     let answered = |to: Workload| {
         let request = with_ttl(&echo4(&WEB, &to, 8, 9), 1);
         let reply = echo4(&to, &WEB, 0, 9);
         let request6 = with_ttl(&echo6(&WEB, &to, 128, 9), 1);
         let reply6 = echo6(&to, &WEB, 129, 9);
-        bench.table(
+        harness.table(
             "from_endpoint",
             vec![
                 ("an echo", request, to_host_side(&reply)),
@@ -52,7 +52,7 @@ fn router_answers_pings_to_all_its_addresses() {
         v6: book::link_local(WEB.mac),
         ..WEB
     };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -77,7 +77,7 @@ fn router_answers_pings_to_all_its_addresses() {
 
 #[test]
 fn router_answers_arp_and_nd() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = router_harness() else { return };
     let who_has = arp(
         (WEB.mac, book::BROADCAST),
         etherparse::ArpOperation::REQUEST,
@@ -92,7 +92,7 @@ fn router_answers_arp_and_nd() {
     );
     let body = neighbour(0xe0, GATEWAY.v6, &[&link_option(2, ROUTER_MAC)]);
     let advertisement = crate::frames::icmp6((ROUTER_MAC, WEB.mac), (GATEWAY.v6, WEB.v6), 136, &body);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("ARP", who_has, to_host_side(&is_at)),
@@ -118,7 +118,7 @@ fn router_answers_arp_and_nd() {
 #[test]
 fn unroutable_packets_cause_icmp_errors() {
     // Do not use real interfaces: the repeats would exceed the endpoint's ICMP error rate limit.
-    let Some(mut bench) = with_router(Bench::new()) else {
+    let Some(mut harness) = with_router(Harness::new()) else {
         return;
     };
     let blackhole = Route {
@@ -131,8 +131,8 @@ fn unroutable_packets_cause_icmp_errors() {
         [198, 51, 100, 7],
         [0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7],
     );
-    bench.route(4, mapped([198, 51, 100, 0]), 96 + 24, blackhole);
-    bench.route(6, black.v6, 64, blackhole);
+    harness.route(4, mapped([198, 51, 100, 0]), 96 + 24, blackhole);
+    harness.route(6, black.v6, 64, blackhole);
     let nowhere = VACANT
         .routed()
         .with([203, 0, 113, 7], [0x20, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
@@ -141,16 +141,16 @@ fn unroutable_packets_cause_icmp_errors() {
         v6: book::link_local(WEB.mac),
         ..WEB
     };
-    let exceeded = |frame: &[u8]| says(Reason::TtlExceeded, frame, (11, 0), (3, 0), 0);
-    let unroutable = |frame: &[u8]| says(Reason::Unroutable, frame, (3, 0), (1, 0), 0);
-    let unknown = |frame: &[u8]| says(Reason::UnknownNeighbour, frame, (3, 1), (1, 3), 0);
+    let exceeded = |frame: &[u8]| router_error(Reason::TtlExceeded, frame, (11, 0), (3, 0), 0);
+    let unroutable = |frame: &[u8]| router_error(Reason::Unroutable, frame, (3, 0), (1, 0), 0);
+    let unknown = |frame: &[u8]| router_error(Reason::UnknownNeighbour, frame, (3, 1), (1, 3), 0);
     let old4 = with_ttl(&udp4(&WEB, &APP.routed()), 1);
     let old6 = with_ttl(&udp6(&WEB, &APP.routed()), 0);
     let (nowhere4, nowhere6) = (udp4(&WEB, &nowhere), udp6(&WEB, &nowhere));
     let (vacant4, vacant6) = (udp4(&WEB, &VACANT.routed()), udp6(&WEB, &VACANT.routed()));
     let large = udp4_ports(&WEB, &nowhere, (1, 2), &[7; 1200]);
     let short = udp4_ports(&WEB, &nowhere, (1, 2), b"");
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("TTL 1", old4.clone(), exceeded(&old4)),
@@ -180,8 +180,8 @@ fn unroutable_packets_cause_icmp_errors() {
             ),
             (
                 "back to oneself",
-                udp4(&WEB, &VACANT.routed().with([10, 0, 0, 77], NOBODY.v6)),
-                unknown(&udp4(&WEB, &VACANT.routed().with([10, 0, 0, 77], NOBODY.v6))),
+                udp4(&WEB, &VACANT.routed().with([10, 0, 0, 77], UNASSIGNED.v6)),
+                unknown(&udp4(&WEB, &VACANT.routed().with([10, 0, 0, 77], UNASSIGNED.v6))),
             ),
         ],
     );
@@ -189,7 +189,7 @@ fn unroutable_packets_cause_icmp_errors() {
 
 #[test]
 fn icmp_errors_do_not_trigger_icmp_errors() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = router_harness() else { return };
     let nowhere = VACANT
         .routed()
         .with([203, 0, 113, 7], [0x20, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
@@ -208,12 +208,12 @@ fn icmp_errors_do_not_trigger_icmp_errors() {
             dropped(Reason::Unroutable),
         ));
     }
-    bench.table("from_endpoint", rows);
+    harness.table("from_endpoint", rows);
 }
 
 #[test]
 fn icmp_errors_are_rate_limited() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = router_harness() else { return };
     let frame = with_ttl(&udp4(&WEB, &APP.routed()), 1);
     let mut fates = BTreeMap::new();
     // Allow many attempts, because under emulation the bucket refills during the loop.
@@ -221,12 +221,12 @@ fn icmp_errors_are_rate_limited() {
         if fates.get(&false) >= Some(&100) {
             break;
         }
-        let said = match bench.fate("from_endpoint", "TTL 1", &frame, Context::default()) {
+        let answered = match harness.fate("from_endpoint", "TTL 1", &frame, Context::default()) {
             Fate::Answered(Reason::TtlExceeded, _) => true,
             Fate::Dropped(Reason::TtlExceeded, ..) => false,
-            fate => panic!("{fate:?}"),
+            outcome => panic!("{outcome:?}"),
         };
-        *fates.entry(said).or_insert(0) += 1;
+        *fates.entry(answered).or_insert(0) += 1;
     }
     assert!(fates[&true] >= 100, "the burst: {fates:?}");
     assert!(
@@ -237,22 +237,22 @@ fn icmp_errors_are_rate_limited() {
 
 #[test]
 fn router_enforces_egress_segment_mtu() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let segment = Segment {
         mtu: 1300,
         ..book::segment(RED_DOMAIN)
     };
-    bench.segment(GREEN, segment);
-    bench.bump(slot::domain(RED_DOMAIN));
+    harness.segment(GREEN, segment);
+    harness.bump_generation(slot::domain(RED_DOMAIN));
     let (app, store) = (APP.routed(), STORE.routed());
     let sized = |to: &Workload, length: usize| udp4_ports(&WEB, to, (1, 2), &vec![7; length - 28]);
     let sized6 = |to: &Workload, length: usize| udp6_ports(&WEB, to, (1, 2), &vec![7; length - 48]);
-    let too_big = |frame: &[u8], mtu| says(Reason::Mtu, frame, (3, 4), (2, 0), mtu);
+    let too_big = |frame: &[u8], mtu| router_error(Reason::Mtu, frame, (3, 4), (2, 0), mtu);
     let mut may_be_cut = sized(&app, 1301);
     assert_eq!(may_be_cut[20], 0x40, "DF");
     may_be_cut[20] = 0;
     let may_be_cut = with_ttl(&may_be_cut, may_be_cut[22]);
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![(
             "it fits",
@@ -260,7 +260,7 @@ fn router_enforces_egress_segment_mtu() {
             to_namespace(&routed(&sized(&app, 1300), &APP)),
         )],
     );
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("one byte more", sized(&app, 1301), too_big(&sized(&app, 1301), 1300)),
@@ -272,8 +272,8 @@ fn router_enforces_egress_segment_mtu() {
             ),
         ],
     );
-    bench.peer(HOST_B, Peer { mtu: 1200, ..peer_b4() });
-    bench.table(
+    harness.peer(HOST_B, Peer { mtu: 1200, ..peer_b4() });
+    harness.table(
         "from_endpoint",
         vec![
             (
@@ -289,7 +289,7 @@ fn router_enforces_egress_segment_mtu() {
         ],
     );
     assert!(matches!(
-        bench.fate(
+        harness.fate(
             "from_endpoint",
             "it fits the path",
             &sized(&store, 1150),
@@ -301,8 +301,10 @@ fn router_enforces_egress_segment_mtu() {
 
 #[test]
 fn missing_router_and_echoes_with_options_get_no_reply() {
-    let Some(mut bench) = Bench::on_devices() else { return };
-    bench.table(
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
+    harness.table(
         "from_endpoint",
         vec![(
             "the router's MAC address is unknown",
@@ -310,8 +312,8 @@ fn missing_router_and_echoes_with_options_get_no_reply() {
             dropped(Reason::UnknownDestination),
         )],
     );
-    bench.router();
-    bench.port(Some(Port {
+    harness.router();
+    harness.port(Some(Port {
         host_mac: [0; 6],
         ..book::port(RED, RED_DOMAIN)
     }));
@@ -330,7 +332,7 @@ fn missing_router_and_echoes_with_options_get_no_reply() {
         &[&[1, 1, 1, 1][..], &echo4(&WEB, &GATEWAY, 8, 1)[34..]].concat(),
     );
     options[14] = 0x46;
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             (

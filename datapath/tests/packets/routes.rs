@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 
 use datapath_common::{FLOW_ROUTED, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, mapped, slot};
 
-use crate::bench::{Bench, Context};
 use crate::book::{self, APP, BLUE_DOMAIN, GREEN, RED_DOMAIN, SHOP, STORE, VACANT, WEB};
 use crate::fate::{Fate, to_namespace};
 use crate::frames::{echo4, routed, tcp4, udp4, udp4_ports, udp6, with_ttl};
-use crate::router::says;
+use crate::harness::{Context, Harness};
+use crate::router::router_error;
 
 /// A harness with real interfaces and red's router.
-pub(crate) fn bench() -> Option<Bench> {
-    with_router(Bench::on_devices())
+pub(crate) fn router_harness() -> Option<Harness> {
+    with_router(Harness::on_devices())
 }
 
 /// Adds red's router to an existing harness.
-pub(crate) fn with_router(bench: Option<Bench>) -> Option<Bench> {
-    let mut bench = bench?;
-    bench.router();
-    Some(bench)
+pub(crate) fn with_router(harness: Option<Harness>) -> Option<Harness> {
+    let mut harness = harness?;
+    harness.router();
+    Some(harness)
 }
 
 #[test]
 fn routes_to_local_workload() {
-    let Some(mut bench) = bench() else { return };
-    bench.establish((mapped(WEB.v4), mapped(APP.v4)), (40_001, 80));
+    let Some(mut harness) = router_harness() else { return };
+    harness.establish((mapped(WEB.v4), mapped(APP.v4)), (40_001, 80));
     let frames = [
         ("UDP", udp4(&WEB, &APP.routed())),
         ("UDP over IPv6", udp6(&WEB, &APP.routed())),
@@ -36,29 +36,29 @@ fn routes_to_local_workload() {
     ];
     for (what, frame) in frames {
         for _ in 0..2 {
-            let fate = bench.fate("from_endpoint", what, &frame, Context::default());
-            assert_eq!(fate, to_namespace(&routed(&frame, &APP)), "{what}");
-            let trace = bench.trace();
+            let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
+            assert_eq!(outcome, to_namespace(&routed(&frame, &APP)), "{what}");
+            let trace = harness.trace();
             assert_eq!(
                 (trace.vni, trace.endpoint, trace.flags & FLOW_ROUTED),
                 (GREEN, APP.endpoint, FLOW_ROUTED)
             );
         }
-        assert_eq!(bench.trace().fast, 1, "{what}");
+        assert_eq!(harness.trace().fast, 1, "{what}");
     }
 }
 
 #[test]
 fn routes_to_remote_workload() {
-    let Some(bench) = bench() else { return };
+    let Some(harness) = router_harness() else { return };
     for (what, frame) in [
         ("IPv4", udp4(&WEB, &STORE.routed())),
         ("IPv6", udp6(&WEB, &STORE.routed())),
     ] {
         for fast in [0, 1] {
-            let fate = bench.fate("from_endpoint", what, &frame, Context::default());
-            let Fate::Redirected(sent, 0) = fate else {
-                panic!("{what}: {fate:?}")
+            let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
+            let Fate::Redirected(sent, 0) = outcome else {
+                panic!("{what}: {outcome:?}")
             };
             assert_eq!(&sent[50..], routed(&frame, &STORE), "{what}");
             assert_eq!(
@@ -66,14 +66,14 @@ fn routes_to_remote_workload() {
                 GREEN.to_be_bytes()[1..],
                 "{what}: the VNI of the segment it leaves in"
             );
-            assert_eq!(bench.trace().fast, fast, "{what}");
+            assert_eq!(harness.trace().fast, fast, "{what}");
         }
     }
 }
 
 #[test]
 fn ecmp_route_spreads_flows_over_next_hops() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let outside = VACANT.routed().with(
         [192, 0, 2, 200],
         [0x20, 1, 0xd, 0xb8, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7],
@@ -89,18 +89,18 @@ fn ecmp_route_spreads_flows_over_next_hops() {
             vni: GREEN,
             address: mapped(hop.v4),
         };
-        bench.put("HOPS", MemberKey { set: 70, index }, hop);
+        harness.put("HOPS", MemberKey { set: 70, index }, hop);
     }
-    bench.route(4, [0; 16], 0, via);
-    bench.route(6, [0; 16], 0, via);
+    harness.route(4, [0; 16], 0, via);
+    harness.route(6, [0; 16], 0, via);
     let mut hops = BTreeMap::new();
     for port in 0..200 {
         let frame = udp4_ports(&WEB, &outside, (port, 53), b"x");
         let mut ends = Vec::new();
         for _ in 0..2 {
-            let fate = bench.fate("from_endpoint", "by a route", &frame, Context::default());
-            let Fate::Redirected(sent, 0) = fate else {
-                panic!("{fate:?}")
+            let outcome = harness.fate("from_endpoint", "by a route", &frame, Context::default());
+            let Fate::Redirected(sent, 0) = outcome else {
+                panic!("{outcome:?}")
             };
             ends.push(sent[50..56].to_vec());
         }
@@ -110,7 +110,7 @@ fn ecmp_route_spreads_flows_over_next_hops() {
     assert_eq!(hops.len(), 2, "{hops:?}");
     assert!(hops.values().all(|flows| *flows > 60), "{hops:?}");
     assert_eq!(
-        bench.flows(),
+        harness.flows(),
         200,
         "flows to any address are cached, since the next hop is known"
     );
@@ -119,8 +119,8 @@ fn ecmp_route_spreads_flows_over_next_hops() {
         mac: STORE.mac,
         flags: 0,
     };
-    bench.prefix(GREEN, 4, [0; 16], 0, owner);
-    bench.put(
+    harness.prefix(GREEN, 4, [0; 16], 0, owner);
+    harness.put(
         "HOPS",
         MemberKey { set: 71, index: 0 },
         Hop {
@@ -128,7 +128,7 @@ fn ecmp_route_spreads_flows_over_next_hops() {
             address: mapped(STORE.v4),
         },
     );
-    bench.route(
+    harness.route(
         4,
         [0; 16],
         0,
@@ -140,22 +140,22 @@ fn ecmp_route_spreads_flows_over_next_hops() {
     );
     let frame = udp4(&WEB, &outside);
     for fast in [0, 1] {
-        let fate = bench.fate(
+        let outcome = harness.fate(
             "from_endpoint",
             "by the owner of the prefix",
             &frame,
             Context::default(),
         );
-        assert!(matches!(fate, Fate::Redirected(..)), "{fate:?}");
-        assert_eq!(bench.trace().fast, fast);
+        assert!(matches!(outcome, Fate::Redirected(..)), "{outcome:?}");
+        assert_eq!(harness.trace().fast, fast);
     }
-    let unknown = says(Reason::UnknownNeighbour, &frame, (3, 1), (1, 3), 0);
-    bench.route(4, [0; 16], 0, Route { set: 0, hops: 0, ..via });
-    bench.table(
+    let unknown = router_error(Reason::UnknownNeighbour, &frame, (3, 1), (1, 3), 0);
+    harness.route(4, [0; 16], 0, Route { set: 0, hops: 0, ..via });
+    harness.table(
         "from_endpoint",
         vec![("no hop is left", frame.clone(), unknown.clone())],
     );
-    bench.put(
+    harness.put(
         "HOPS",
         MemberKey { set: 72, index: 0 },
         Hop {
@@ -163,7 +163,7 @@ fn ecmp_route_spreads_flows_over_next_hops() {
             address: mapped(VACANT.v4),
         },
     );
-    bench.route(
+    harness.route(
         4,
         [0; 16],
         0,
@@ -173,17 +173,17 @@ fn ecmp_route_spreads_flows_over_next_hops() {
             ..via
         },
     );
-    bench.table("from_endpoint", vec![("an unassigned next hop", frame, unknown)]);
+    harness.table("from_endpoint", vec![("an unassigned next hop", frame, unknown)]);
 }
 
 #[test]
 fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let inside = APP.with([10, 0, 1, 130], VACANT.v6);
     let owner = Neighbour { mac: APP.mac, flags: 0 };
-    bench.prefix(GREEN, 4, mapped([10, 0, 1, 128]), 96 + 25, owner);
+    harness.prefix(GREEN, 4, mapped([10, 0, 1, 128]), 96 + 25, owner);
     let frame = udp4(&WEB, &inside.routed());
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![("behind it", frame.clone(), to_namespace(&routed(&frame, &APP)))],
     );
@@ -191,16 +191,16 @@ fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
 
 #[test]
 fn half_applied_change_never_routes_into_another_domain() {
-    let Some(mut bench) = bench() else { return };
-    bench.segment(GREEN, book::segment(BLUE_DOMAIN));
-    bench.bump(slot::domain(RED_DOMAIN));
+    let Some(mut harness) = router_harness() else { return };
+    harness.segment(GREEN, book::segment(BLUE_DOMAIN));
+    harness.bump_generation(slot::domain(RED_DOMAIN));
     let frame = udp4(&WEB, &APP.routed());
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![(
             "a foreign segment",
             frame.clone(),
-            says(Reason::Unroutable, &frame, (3, 0), (1, 0), 0),
+            router_error(Reason::Unroutable, &frame, (3, 0), (1, 0), 0),
         )],
     );
 }

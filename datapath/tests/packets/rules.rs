@@ -5,11 +5,11 @@ use datapath_common::{
     Reason, Rule, mapped, slot,
 };
 
-use crate::bench::{Bench, Context, domain_without_rules};
 use crate::book::{API, DB, RED, RED_DOMAIN, VM, WEB};
 use crate::connections::key;
 use crate::fate::Fate;
 use crate::frames::{echo4, echo6, ip4, tcp4, udp4, udp4_ports, udp6};
+use crate::harness::{Context, Harness, domain_without_rules};
 /// The policy groups of the test workloads.
 const WEBS: u16 = 0;
 const APIS: u16 = 65;
@@ -39,14 +39,14 @@ const AUDIT: Rule = Rule {
 };
 
 /// Sets red's rules, with default deny.
-pub(crate) fn rules(bench: &mut Bench, egress: &[Rule], ingress: &[Rule]) {
-    rules_or(bench, 0, egress, ingress);
+pub(crate) fn set_rules(harness: &mut Harness, egress: &[Rule], ingress: &[Rule]) {
+    set_rules_with_default(harness, 0, egress, ingress);
 }
 
-fn rules_or(bench: &mut Bench, flags: u32, egress: &[Rule], ingress: &[Rule]) {
+fn set_rules_with_default(harness: &mut Harness, flags: u32, egress: &[Rule], ingress: &[Rule]) {
     for (set, rules) in [(1, egress), (2, ingress)] {
         for (index, rule) in (0..).zip(rules) {
-            bench.put("RULES", MemberKey { set, index }, *rule);
+            harness.put("RULES", MemberKey { set, index }, *rule);
         }
     }
     let count = |rules: &[Rule]| u32::try_from(rules.len()).unwrap();
@@ -58,25 +58,25 @@ fn rules_or(bench: &mut Bench, flags: u32, egress: &[Rule], ingress: &[Rule]) {
         ingress_rules: count(ingress),
         ..domain_without_rules(RED_DOMAIN)
     };
-    bench.domain(RED_DOMAIN, domain);
-    bench.bump(slot::domain(RED_DOMAIN));
+    harness.domain(RED_DOMAIN, domain);
+    harness.bump_generation(slot::domain(RED_DOMAIN));
     for (workload, group) in [(WEB, WEBS), (API, APIS), (DB, DBS)] {
-        bench.groups(RED, workload, &[group]);
+        harness.groups(RED, workload, &[group]);
     }
 }
 
 /// Runs a frame from `WEB`. Returns true if it is forwarded, and false if the policy drops it.
-pub(crate) fn leaves(bench: &Bench, what: &str, frame: &[u8]) -> bool {
-    match bench.fate("from_endpoint", what, frame, Context::default()) {
+pub(crate) fn is_forwarded(harness: &Harness, what: &str, frame: &[u8]) -> bool {
+    match harness.fate("from_endpoint", what, frame, Context::default()) {
         Fate::Redirected(..) => true,
         Fate::Dropped(Reason::Policy, ..) => false,
-        fate => panic!("{what}: {fate:?}"),
+        outcome => panic!("{what}: {outcome:?}"),
     }
 }
 
 #[test]
 fn rules_match_groups_prefixes_protocols_and_ports() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let to = |port| udp4_ports(&WEB, &DB, (9, port), b"");
     let prefix4 = |address: [u8; 4], length: u32| Rule {
         peer: PREFIX4,
@@ -156,10 +156,10 @@ fn rules_match_groups_prefixes_protocols_and_ports() {
             false,
         ),
     ] {
-        rules(&mut bench, &[rule], &[]);
-        assert_eq!(leaves(&bench, what, &frame), allowed, "{what}");
-        rules_or(
-            &mut bench,
+        set_rules(&mut harness, &[rule], &[]);
+        assert_eq!(is_forwarded(&harness, what, &frame), allowed, "{what}");
+        set_rules_with_default(
+            &mut harness,
             DOMAIN_ALLOW,
             &[Rule {
                 action: ACTION_DENY,
@@ -167,13 +167,13 @@ fn rules_match_groups_prefixes_protocols_and_ports() {
             }],
             &[],
         );
-        assert_eq!(leaves(&bench, what, &frame), !allowed, "{what}, denied");
+        assert_eq!(is_forwarded(&harness, what, &frame), !allowed, "{what}, denied");
     }
 }
 
 #[test]
 fn first_matching_rule_decides_and_audit_rules_only_count() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &DB);
     let mut many = vec![Rule { subject: APIS, ..DENY }; 500];
     many.push(ALLOW);
@@ -183,24 +183,28 @@ fn first_matching_rule_decides_and_audit_rules_only_count() {
         ("no match, allow", vec![Rule { subject: APIS, ..DENY }, ALLOW], true),
         ("500 that do not match", many, true),
     ] {
-        rules(&mut bench, &list, &[]);
-        assert_eq!(leaves(&bench, what, &frame), allowed, "{what}");
+        set_rules(&mut harness, &list, &[]);
+        assert_eq!(is_forwarded(&harness, what, &frame), allowed, "{what}");
     }
-    rules(&mut bench, &[AUDIT, Rule { subject: APIS, ..AUDIT }, ALLOW, AUDIT], &[]);
-    assert!(leaves(&bench, "audited", &frame));
-    assert!(leaves(&bench, "cached", &frame));
+    set_rules(
+        &mut harness,
+        &[AUDIT, Rule { subject: APIS, ..AUDIT }, ALLOW, AUDIT],
+        &[],
+    );
+    assert!(is_forwarded(&harness, "audited", &frame));
+    assert!(is_forwarded(&harness, "cached", &frame));
     assert_eq!(
-        bench.audits(),
+        harness.audits(),
         [((1, 0), 1)].into(),
         "only audit rules before the deciding rule count, once per flow"
     );
-    rules(&mut bench, &[AUDIT], &[]);
-    assert!(!leaves(&bench, "an audit allows nothing", &frame));
+    set_rules(&mut harness, &[AUDIT], &[]);
+    assert!(!is_forwarded(&harness, "an audit allows nothing", &frame));
 }
 
 #[test]
 fn concurrent_policy_versions_must_all_allow() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let frame = udp4(&WEB, &DB);
     let of = |version, rule: Rule| Rule {
         version,
@@ -240,14 +244,14 @@ fn concurrent_policy_versions_must_all_allow() {
         ),
         ("of one version only", vec![of(0, ALLOW), next(DENY)], false),
     ] {
-        rules(&mut bench, &list, &[]);
-        assert_eq!(leaves(&bench, what, &frame), allowed, "{what}");
+        set_rules(&mut harness, &list, &[]);
+        assert_eq!(is_forwarded(&harness, what, &frame), allowed, "{what}");
     }
 }
 
 #[test]
 fn local_traffic_needs_egress_and_ingress_approval() {
-    let Some(mut bench) = Bench::new() else { return };
+    let Some(mut harness) = Harness::new() else { return };
     let rows = [
         ("both allow", ALLOW, ALLOW, true),
         ("the sender denies", DENY, ALLOW, false),
@@ -284,20 +288,20 @@ fn local_traffic_needs_egress_and_ingress_approval() {
         ),
     ];
     for (port, (what, egress, ingress, allowed)) in (40_000..).zip(rows) {
-        rules(&mut bench, &[egress], &[ingress]);
+        set_rules(&mut harness, &[egress], &[ingress]);
         let frame = udp4_ports(&WEB, &API, (port, 53), b"what is the address of");
-        assert_eq!(leaves(&bench, what, &frame), allowed, "{what}");
+        assert_eq!(is_forwarded(&harness, what, &frame), allowed, "{what}");
         if !allowed {
-            assert!(bench.connection(key(17, &WEB, &API, (port, 53))).is_none(), "{what}");
+            assert!(harness.connection(key(17, &WEB, &API, (port, 53))).is_none(), "{what}");
         }
     }
 }
 
 #[test]
 fn incomplete_rule_set_denies_everything() {
-    let Some(mut bench) = Bench::new() else { return };
-    rules_or(&mut bench, DOMAIN_ALLOW, &[Rule { subject: APIS, ..DENY }], &[]);
-    assert!(leaves(&bench, "whole", &udp4(&WEB, &DB)));
+    let Some(mut harness) = Harness::new() else { return };
+    set_rules_with_default(&mut harness, DOMAIN_ALLOW, &[Rule { subject: APIS, ..DENY }], &[]);
+    assert!(is_forwarded(&harness, "whole", &udp4(&WEB, &DB)));
     let tuple = key(17, &WEB, &DB, (40_000, 53));
     let domain = Domain {
         flags: DOMAIN_ALLOW,
@@ -305,9 +309,9 @@ fn incomplete_rule_set_denies_everything() {
         egress_rules: 1,
         ..domain_without_rules(RED_DOMAIN)
     };
-    bench.domain(RED_DOMAIN, domain);
-    bench.bump(slot::domain(RED_DOMAIN));
-    assert!(!leaves(&bench, "its rules are gone", &udp4(&WEB, &DB)));
-    assert!(bench.connection(tuple).is_some(), "the connection's entry stays");
-    assert!(!leaves(&bench, "another flow", &udp4(&WEB, &VM)));
+    harness.domain(RED_DOMAIN, domain);
+    harness.bump_generation(slot::domain(RED_DOMAIN));
+    assert!(!is_forwarded(&harness, "its rules are gone", &udp4(&WEB, &DB)));
+    assert!(harness.connection(tuple).is_some(), "the connection's entry stays");
+    assert!(!is_forwarded(&harness, "another flow", &udp4(&WEB, &VM)));
 }

@@ -2,20 +2,20 @@
 
 use datapath_common::DOMAIN_ALLOW;
 
-use crate::bench::{Bench, Context};
 use crate::book::{self, API, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
-use crate::chain::{EGRESS, INGRESS, Loaded, PACKET, VERSION, chains, end, stand};
+use crate::chain::{EGRESS, INGRESS, PACKET, TestFunction, VERSION, install_chain, remove_functions, set_chains};
 use crate::fate::Fate;
 use crate::frames::{Tunnel, ethernet, udp4_ports};
+use crate::harness::{Context, Harness};
 use crate::punts;
 
 #[test]
 fn function_context_names_the_current_sender() {
-    let Some(mut bench) = Bench::new() else { return };
-    bench.members(RED, book::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(book::member));
-    let mut count = Loaded::new("count");
-    let counts = stand(&mut bench, 0, &[(&count, 0)]);
-    chains(&mut bench, RED_DOMAIN, DOMAIN_ALLOW, counts, counts);
+    let Some(mut harness) = Harness::new() else { return };
+    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(book::member));
+    let mut count = TestFunction::new("count");
+    let counts = install_chain(&mut harness, 0, &[(&count, 0)]);
+    set_chains(&mut harness, RED_DOMAIN, DOMAIN_ALLOW, counts, counts);
     let strange = |from: &Workload, to: [u8; 6]| ethernet(from.mac, to, 0x8863, &[9; 46]);
     let (sent, received) = (
         strange(&WEB, BROADCAST),
@@ -57,18 +57,18 @@ fn function_context_names_the_current_sender() {
             0,
         ),
     ] {
-        bench.run(before.0, before.1, Context::default()).unwrap();
+        harness.run(before.0, before.1, Context::default()).unwrap();
         let packets = count.seen().packets;
-        let fate = bench.fate(program, what, &frame, Context::default());
-        assert!(matches!(fate, Fate::Redirected(..)), "{what}: {fate:?}");
+        let outcome = harness.fate(program, what, &frame, Context::default());
+        assert!(matches!(outcome, Fate::Redirected(..)), "{what}: {outcome:?}");
         let seen = count.seen();
         assert_eq!(seen.packets, packets + 2, "{what}: at each hook");
-        let [head, domain, told, ..] = seen.words;
+        let [head, domain, actual_endpoint, ..] = seen.words;
         assert_eq!(
-            (head, domain, told),
+            (head, domain, actual_endpoint),
             (VERSION | PACKET | direction, RED_DOMAIN, endpoint),
             "{what}"
         );
     }
-    end(bench);
+    remove_functions(harness);
 }

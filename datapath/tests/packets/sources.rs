@@ -4,14 +4,14 @@ use datapath_common::{
     ACTION_ALLOW, ANY, Domain, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, Rule, mapped, slot,
 };
 
-use crate::bench::{Bench, Context, domain_without_rules};
 use crate::book::{
-    self, API, APP, DB, FAR_GATEWAY, GREEN, HERE_V4, HOST_C_V4, LOST, NOBODY, RED, RED_DOMAIN, SHOP, STORE, VACANT, VM,
-    WEB, Workload,
+    self, API, APP, DB, FAR_GATEWAY, GREEN, HERE_V4, HOST_C_V4, RED, RED_DOMAIN, SHOP, STORE, UNASSIGNED, UNREACHABLE,
+    VACANT, VM, WEB, Workload,
 };
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{Tunnel, arp, tcp4_flags, udp4, udp6};
-use crate::routes::bench;
+use crate::harness::{Context, Harness, domain_without_rules};
+use crate::routes::router_harness;
 
 /// Builds the inner frame of a packet from `from` that host B routed to `WEB`.
 fn from_b(from: &Workload, build: impl Fn(&Workload, &Workload) -> Vec<u8>) -> Vec<u8> {
@@ -20,17 +20,19 @@ fn from_b(from: &Workload, build: impl Fn(&Workload, &Workload) -> Vec<u8>) -> V
 
 #[test]
 fn extra_prefixes_are_valid_sources_only_for_their_owner() {
-    let Some(mut bench) = Bench::on_devices() else { return };
+    let Some(mut harness) = Harness::on_devices() else {
+        return;
+    };
     let owner = |workload: Workload| Neighbour {
         mac: workload.mac,
         flags: 0,
     };
-    bench.prefix(RED, 4, mapped([172, 16, 0, 0]), 96 + 16, owner(WEB));
-    bench.prefix(RED, 4, mapped([172, 16, 9, 0]), 96 + 24, owner(API));
-    bench.prefix(RED, 4, mapped([10, 0, 0, 0]), 96 + 8, owner(WEB));
+    harness.prefix(RED, 4, mapped([172, 16, 0, 0]), 96 + 16, owner(WEB));
+    harness.prefix(RED, 4, mapped([172, 16, 9, 0]), 96 + 24, owner(API));
+    harness.prefix(RED, 4, mapped([10, 0, 0, 0]), 96 + 8, owner(WEB));
     let from = |v4| udp4(&WEB.with(v4, WEB.v6), &VM);
     let refused = dropped(Reason::SourceAddress);
-    bench.remembered(
+    harness.table_cached(
         "from_endpoint",
         vec![(
             "of its prefix",
@@ -39,11 +41,11 @@ fn extra_prefixes_are_valid_sources_only_for_their_owner() {
         )],
     );
     let local = |last| {
-        let mut address = book::link_local(NOBODY.mac);
+        let mut address = book::link_local(UNASSIGNED.mac);
         address[15] = last;
         udp6(&WEB.with(WEB.v4, address), &VM)
     };
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("of somebody's longer prefix", from([172, 16, 9, 1]), refused.clone()),
@@ -81,16 +83,16 @@ fn extra_prefixes_are_valid_sources_only_for_their_owner() {
 
 #[test]
 fn routed_frames_must_come_from_the_sources_host() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let wrong = Fate::Dropped(Reason::WrongVtep, RED_DOMAIN, 0);
     let tunnel = Tunnel::inbound(RED);
     let (four, six) = (from_b(&STORE, udp4), from_b(&STORE, udp6));
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("of its segment", tunnel.by_b(&four), to_namespace(&four))],
     );
     let near = from_b(&DB, udp4);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("over IPv6", tunnel.by_b6(&six), to_namespace(&six)),
@@ -102,7 +104,7 @@ fn routed_frames_must_come_from_the_sources_host() {
             ),
             (
                 "of a workload elsewhere",
-                tunnel.by_b(&from_b(&LOST, udp4)),
+                tunnel.by_b(&from_b(&UNREACHABLE, udp4)),
                 wrong.clone(),
             ),
             ("of a workload here", tunnel.by_b(&from_b(&APP, udp4)), wrong.clone()),
@@ -128,7 +130,7 @@ fn routed_frames_must_come_from_the_sources_host() {
         hops: 2,
     };
     for (index, hop) in (0..).zip([APP, SHOP]) {
-        bench.put(
+        harness.put(
             "HOPS",
             MemberKey { set: 70, index },
             Hop {
@@ -137,9 +139,9 @@ fn routed_frames_must_come_from_the_sources_host() {
             },
         );
     }
-    bench.route(4, [0; 16], 0, via);
+    harness.route(4, [0; 16], 0, via);
     let beyond = from_b(&VACANT.with([192, 0, 2, 200], VACANT.v6), udp4);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("no next hop owns the prefix", tunnel.by_b(&beyond), wrong.clone())],
     );
@@ -147,12 +149,12 @@ fn routed_frames_must_come_from_the_sources_host() {
         mac: SHOP.mac,
         flags: 0,
     };
-    bench.prefix(GREEN, 4, [0; 16], 0, owner);
-    bench.remembered(
+    harness.prefix(GREEN, 4, [0; 16], 0, owner);
+    harness.table_cached(
         "from_underlay",
         vec![("the second hop may", tunnel.by_b(&beyond), to_namespace(&beyond))],
     );
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("not by another host", tunnel.over4(HOST_C_V4, HERE_V4, &beyond), wrong)],
     );
@@ -160,15 +162,15 @@ fn routed_frames_must_come_from_the_sources_host() {
 
 #[test]
 fn destination_ip_must_not_belong_to_another_endpoint() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let astray = Fate::Dropped(Reason::DestinationAddress, RED_DOMAIN, WEB.endpoint);
     let tunnel = Tunnel::inbound(RED);
     let for_web = |of: &Workload| WEB.with(of.v4, of.v6);
-    let nobody = udp4(&DB, &for_web(&NOBODY));
-    let mut table = vec![("nobody's address", tunnel.by_b(&nobody), to_namespace(&nobody))];
+    let unassigned = udp4(&DB, &for_web(&UNASSIGNED));
+    let mut table = vec![("nobody's address", tunnel.by_b(&unassigned), to_namespace(&unassigned))];
     for (what, of) in [
         ("a namespace's", API),
-        ("a remote endpoint's", LOST),
+        ("a remote endpoint's", UNREACHABLE),
         ("the router's", book::GATEWAY),
     ] {
         let to = for_web(&of);
@@ -180,29 +182,29 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
             table.push((what, tunnel.by_b(&frame), astray.clone()));
         }
     }
-    bench.table("from_underlay", table);
+    harness.table("from_underlay", table);
     // A route makes `WEB` the next hop for `API`'s address.
     let hop = Hop {
         vni: RED,
         address: mapped(WEB.v4),
     };
-    bench.put("HOPS", MemberKey { set: 72, index: 0 }, hop);
+    harness.put("HOPS", MemberKey { set: 72, index: 0 }, hop);
     let via = Route {
         kind: ROUTE_VIA,
         vni: 0,
         set: 72,
         hops: 1,
     };
-    bench.route(4, mapped(API.v4), 96 + 32, via);
+    harness.route(4, mapped(API.v4), 96 + 32, via);
     let by_web = from_b(&STORE, |from, _| udp4(from, &for_web(&API)));
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![("which the router sends on", tunnel.by_b(&by_web), to_namespace(&by_web))],
     );
     // The same holds for a routed prefix whose addresses no endpoint owns.
-    bench.route(4, mapped([198, 51, 100, 0]), 96 + 24, via);
+    harness.route(4, mapped([198, 51, 100, 0]), 96 + 24, via);
     let behind = from_b(&STORE, |from, _| udp4(from, &WEB.with([198, 51, 100, 1], WEB.v6)));
-    bench.remembered(
+    harness.table_cached(
         "from_underlay",
         vec![(
             "to nobody's address behind it",
@@ -211,12 +213,12 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
         )],
     );
     let lie = udp4(&DB, &for_web(&API));
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![("which a workload sends itself", tunnel.by_b(&lie), astray)],
     );
     let to_api = dropped(Reason::DestinationAddress);
-    bench.table(
+    harness.table(
         "from_endpoint",
         vec![
             ("to a namespace", udp4(&WEB, &VM.with(API.v4, API.v6)), to_api.clone()),
@@ -228,7 +230,7 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
 
 #[test]
 fn rules_match_the_owner_of_a_routed_source() {
-    let Some(mut bench) = bench() else { return };
+    let Some(mut harness) = router_harness() else { return };
     let allow = Rule {
         policy: 1,
         version: 0,
@@ -242,7 +244,7 @@ fn rules_match_the_owner_of_a_routed_source() {
         prefix_length: 0,
         address: [0; 16],
     };
-    bench.put("RULES", MemberKey { set: 1, index: 0 }, allow);
+    harness.put("RULES", MemberKey { set: 1, index: 0 }, allow);
     let domain = Domain {
         ingress: 1,
         ingress_rules: 1,
@@ -250,14 +252,14 @@ fn rules_match_the_owner_of_a_routed_source() {
         egress_rules: 1,
         ..domain_without_rules(RED_DOMAIN)
     };
-    bench.domain(RED_DOMAIN, domain);
-    bench.bump(slot::domain(RED_DOMAIN));
-    bench.groups(GREEN, STORE, &[7]);
+    harness.domain(RED_DOMAIN, domain);
+    harness.bump_generation(slot::domain(RED_DOMAIN));
+    harness.groups(GREEN, STORE, &[7]);
     let four = from_b(&STORE, udp4);
     let shop = from_b(&SHOP, udp4);
     let denied = Fate::Dropped(Reason::Policy, RED_DOMAIN, WEB.endpoint);
     let tunnel = Tunnel::inbound(RED);
-    bench.table(
+    harness.table(
         "from_underlay",
         vec![
             ("of the group", tunnel.by_b(&four), to_namespace(&four)),
@@ -265,7 +267,7 @@ fn rules_match_the_owner_of_a_routed_source() {
         ],
     );
     assert!(matches!(
-        bench.fate(
+        harness.fate(
             "from_endpoint",
             "to the group",
             &tcp4_flags(&WEB, &STORE.routed(), 2),
@@ -273,5 +275,5 @@ fn rules_match_the_owner_of_a_routed_source() {
         ),
         Fate::Redirected(..)
     ));
-    bench.table("from_endpoint", vec![("to others", udp4(&WEB, &SHOP.routed()), denied)]);
+    harness.table("from_endpoint", vec![("to others", udp4(&WEB, &SHOP.routed()), denied)]);
 }

@@ -12,13 +12,13 @@ use datapath_common::{
     ROUTE_CONNECTED, Route, RouteKey, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
-use crate::bench::{Bench, Context, PEERS_USED};
 use crate::book::{self, Workload};
+use crate::harness::{Context, Harness, PEERS_USED};
 
-impl Bench {
+impl Harness {
     /// Clears the flow cache.
-    pub(crate) fn forget_flows(&mut self) {
-        self.empty::<FlowKey, Flow>("FLOWS");
+    pub(crate) fn clear_flows(&mut self) {
+        self.clear_map::<FlowKey, Flow>("FLOWS");
     }
 
     /// Modifies every flow cache entry.
@@ -32,11 +32,11 @@ impl Bench {
     }
 
     /// Clears the conntrack maps and the flow cache.
-    pub(crate) fn forget_connections(&mut self) {
-        self.forget_flows();
-        self.empty::<ConnectionKey, Connection>("CONNECTIONS");
-        self.empty::<ConnectionKey, Connection>("HALF_OPEN");
-        self.empty::<ConnectionKey, Connection>("CROWDED");
+    pub(crate) fn clear_connections(&mut self) {
+        self.clear_flows();
+        self.clear_map::<ConnectionKey, Connection>("CONNECTIONS");
+        self.clear_map::<ConnectionKey, Connection>("HALF_OPEN");
+        self.clear_map::<ConnectionKey, Connection>("CROWDED");
     }
 
     /// Modifies every entry of `FRAGMENTS`.
@@ -80,7 +80,7 @@ impl Bench {
     }
 
     /// Whether a connection is in `CONNECTIONS`, the map of established connections.
-    pub(crate) fn permanent(&self, tuple: ConnectionKey) -> bool {
+    pub(crate) fn is_in_connections(&self, tuple: ConnectionKey) -> bool {
         self.get::<_, Connection>("CONNECTIONS", &tuple).is_some()
     }
 
@@ -121,7 +121,7 @@ impl Bench {
     }
 
     /// Writes a segment with these flood targets.
-    pub(crate) fn members(&mut self, vni: u32, segment: Segment, members: &[FloodTarget]) {
+    pub(crate) fn set_flood_targets(&mut self, vni: u32, segment: Segment, members: &[FloodTarget]) {
         for (index, member) in (0..).zip(members) {
             let key = MemberKey {
                 set: book::FLOOD_SET,
@@ -264,7 +264,7 @@ impl Bench {
         for workload in [book::APP, book::STORE, book::SHOP] {
             self.station(book::GREEN, workload);
         }
-        self.bump(slot::domain(book::RED_DOMAIN));
+        self.bump_generation(slot::domain(book::RED_DOMAIN));
     }
 
     /// Adds a route to red's router.
@@ -277,7 +277,7 @@ impl Bench {
         let map = self.map("ROUTES");
         let mut map = LpmTrie::<&mut MapData, RouteKey, Route>::try_from(map).expect("routes");
         map.insert(&Key::new(64 + length, key), route, 0).expect("map update");
-        self.bump(slot::domain(book::RED_DOMAIN));
+        self.bump_generation(slot::domain(book::RED_DOMAIN));
     }
 
     /// Adds an extra prefix that a workload may use. The datapath does not answer ARP or ND for it.
@@ -290,7 +290,7 @@ impl Bench {
         let map = self.map("PREFIXES");
         let mut map = LpmTrie::<&mut MapData, PrefixKey, Neighbour>::try_from(map).expect("prefixes");
         map.insert(&Key::new(64 + length, key), owner, 0).expect("map update");
-        self.bump(slot::station(vni, owner.mac));
+        self.bump_generation(slot::station(vni, owner.mac));
     }
 
     /// Sets a workload's policy groups.
@@ -300,7 +300,7 @@ impl Bench {
             bits[usize::from(group / 64)] |= 1 << (group % 64);
         }
         self.station_of(vni, workload, bits);
-        self.bump(slot::station(vni, workload.mac));
+        self.bump_generation(slot::station(vni, workload.mac));
     }
 
     /// The match counts of audit rules, by set and index.
@@ -326,7 +326,7 @@ impl Bench {
     }
 
     /// Increments a generation, which invalidates the cached flows that depend on it.
-    pub(crate) fn bump(&mut self, slot: u32) {
+    pub(crate) fn bump_generation(&mut self, slot: u32) {
         let map = self.map("GENERATIONS");
         let mut map = Array::<&mut MapData, u32>::try_from(map).expect("generations");
         let generation = map.get(&slot, 0).expect("exists");
@@ -350,7 +350,7 @@ impl Bench {
     }
 
     /// Removes an address from the accepted tunnel sources.
-    pub(crate) fn forget_vtep(&mut self, address: Address) {
+    pub(crate) fn remove_vtep(&mut self, address: Address) {
         let map = self.map("VTEPS");
         let mut map = HashMap::<&mut MapData, Address, u32>::try_from(map).expect("a hash of peers");
         map.remove(&address).expect("remove the entry");
@@ -358,7 +358,7 @@ impl Bench {
 
     /// Sets or removes the port of the interfaces on which `WEB`'s packets arrive.
     pub(crate) fn port(&mut self, port: Option<Port>) {
-        let entries = self.entries();
+        let entries = self.web_ifindexes();
         let mut map = HashMap::<&mut MapData, u32, Port>::try_from(self.map("PORTS")).expect("a hash of ports");
         for ifindex in entries {
             match port {

@@ -9,10 +9,10 @@ use datapath_common::step::{LEG_LIST_SHIFT, STEP_OPEN, STEP_STATEFUL, STEP_WRITE
 use datapath_common::{Reason, mapped};
 use etherparse::PacketBuilder;
 
-use crate::bench::{Bench, Context};
 use crate::book::{API, DB, MARK, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, REDIRECTED, dropped, to_namespace};
 use crate::frames::{Tunnel, tcp4, tcp6, udp4, udp4_ports, udp6, udp6_ports, with_ttl};
+use crate::harness::{Context, Harness};
 use crate::namespace::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/scripted.o"));
@@ -32,14 +32,14 @@ unsafe impl Pod for Script {}
 
 /// One endpoint's chain of scripted functions, for both directions.
 struct Chain {
-    bench: Bench,
+    harness: Harness,
     functions: Vec<Ebpf>,
 }
 
 impl Chain {
     /// Builds a chain with one step for each set of `STEP_*` flags.
     fn of(endpoint: &Workload, flags: &[u32]) -> Option<Self> {
-        let (mut bench, mut functions, mut list) = (Bench::sized(&[])?, Vec::new(), StepList::default());
+        let (mut bench, mut functions, mut list) = (Harness::sized(&[])?, Vec::new(), StepList::default());
         let bpffs = Bpffs::mount();
         let context = bpffs.path().join("context");
         bench.map("STEP_CONTEXT").pin(&context).unwrap();
@@ -67,7 +67,10 @@ impl Chain {
         array::<StepList>(bench.map("STEP_LISTS")).set(1, list, 0).unwrap();
         let leg: u32 = 1 << LEG_LIST_SHIFT | ((1 << flags.len()) - 1);
         bench.put("STEP_BINDINGS", endpoint.endpoint, [leg, leg]);
-        Some(Self { bench, functions })
+        Some(Self {
+            harness: bench,
+            functions,
+        })
     }
 
     fn script(&mut self, step: usize) -> Script {
@@ -76,7 +79,7 @@ impl Chain {
             .unwrap()
     }
 
-    fn answers(&mut self, step: usize, verdict: u32, requests: abi::Context) {
+    fn set_script(&mut self, step: usize, verdict: u32, requests: abi::Context) {
         let script = Script {
             requests,
             verdict: verdict.into(),
@@ -88,11 +91,12 @@ impl Chain {
     }
 
     fn sent(&self, frame: &[u8]) -> Fate {
-        self.bench.fate("from_endpoint", "a packet", frame, Context::default())
+        self.harness
+            .fate("from_endpoint", "a packet", frame, Context::default())
     }
 
     fn received(&self, frame: &[u8]) -> Fate {
-        self.bench.fate(
+        self.harness.fate(
             "from_underlay",
             "a packet",
             &Tunnel::inbound(RED).by_b(frame),
@@ -185,7 +189,7 @@ fn edits_keep_checksums_valid_at_any_offset() {
     for build in FRAMES {
         let frame = build(b"......");
         for (at, text, edited) in [(0, &b"ab"[..], b"ab...."), (1, b"abc", b".abc.."), (5, b"z", b".....z")] {
-            chain.answers(0, NEXT, edit(frame.len() - 6 + at, text));
+            chain.set_script(0, NEXT, edit(frame.len() - 6 + at, text));
             assert_eq!(chain.sent(&frame), to_namespace(&build(edited)));
         }
     }
@@ -196,8 +200,8 @@ fn steps_run_in_order_and_in_reverse_for_the_responder() {
     let Some(mut chain) = Chain::of(&WEB, &[STEP_WRITES; 2]) else {
         return;
     };
-    chain.answers(0, NEXT, edit(42, b"1"));
-    chain.answers(1, NEXT, edit(42, b"2"));
+    chain.set_script(0, NEXT, edit(42, b"1"));
+    chain.set_script(1, NEXT, edit(42, b"2"));
     assert_eq!(chain.sent(&FRAMES[0](b".")), to_namespace(&FRAMES[0](b"2")));
     chain.sent(&udp4(&WEB, &DB));
     let response = |payload| udp4_ports(&DB, &WEB, (53, 40_000), payload);
@@ -210,11 +214,11 @@ fn drop_ends_the_chain_and_done_skips_one_step_of_one_connection() {
         return;
     };
     let [frame, other] = [FRAMES[0](b"."), FRAMES[1](b".")];
-    chain.answers(0, DROP, NOTHING);
+    chain.set_script(0, DROP, NOTHING);
     assert_eq!(chain.sent(&frame), dropped(Reason::Function));
-    chain.answers(0, DONE, NOTHING);
+    chain.set_script(0, DONE, NOTHING);
     assert_eq!(chain.sent(&frame), to_namespace(&frame));
-    chain.answers(0, DROP, NOTHING);
+    chain.set_script(0, DROP, NOTHING);
     for _ in 0..3 {
         assert_eq!(chain.sent(&frame), to_namespace(&frame));
     }
@@ -269,9 +273,9 @@ fn invalid_verdicts_and_requests_change_nothing_and_follow_the_fail_mode() {
                 },
             ),
         ] {
-            chain.answers(step, verdict, requests);
+            chain.set_script(step, verdict, requests);
             assert_eq!(chain.sent(&frame), expected, "{what}");
-            chain.answers(step, NEXT, NOTHING);
+            chain.set_script(step, NEXT, NOTHING);
         }
     }
 }
@@ -282,11 +286,11 @@ fn reply_returns_to_the_sender_with_valid_checksums() {
         return;
     };
     let answers = |chain: &Chain, frame: &[u8], reply: &[u8]| {
-        let outcome = chain.bench.run("from_endpoint", frame, Context::default()).unwrap();
+        let outcome = chain.harness.run("from_endpoint", frame, Context::default()).unwrap();
         assert_eq!(outcome, (REDIRECTED, with_ttl(reply, 63), MARK));
     };
     for text in [&b"odd"[..], &[7; 512]] {
-        chain.answers(0, REPLY, reply(text));
+        chain.set_script(0, REPLY, reply(text));
         answers(&chain, &udp4(&WEB, &API), &udp4_ports(&API, &WEB, (53, 40_000), text));
         answers(&chain, &udp6(&WEB, &API), &udp6_ports(&API, &WEB, (53, 40_000), text));
     }
@@ -303,6 +307,6 @@ fn reply_returns_to_the_sender_with_valid_checksums() {
         .ack(8)
         .write(&mut reset, b"")
         .unwrap();
-    chain.answers(0, REPLY, NOTHING);
+    chain.set_script(0, REPLY, NOTHING);
     answers(&chain, &syn, &reset);
 }

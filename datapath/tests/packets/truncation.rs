@@ -2,13 +2,13 @@
 
 use datapath_common::Reason;
 
-use crate::bench::{Bench, Context};
 use crate::book::{API, BROADCAST, DB, RED, WEB};
 use crate::fate::{Fate, dropped};
 use crate::frames::{Tunnel, arp, solicitation, tcp4, udp4, udp6};
+use crate::harness::{Context, Harness};
 
 /// The minimum frame size that `BPF_PROG_TEST_RUN` accepts for the frame's EtherType.
-fn least(frame: &[u8]) -> usize {
+fn min_frame_size(frame: &[u8]) -> usize {
     match frame[12..14] {
         [0x08, 0x00] => 34,
         [0x86, 0xdd] => 54,
@@ -18,7 +18,7 @@ fn least(frame: &[u8]) -> usize {
 
 #[test]
 fn truncated_workload_frames_are_dropped() {
-    let Some(bench) = Bench::new() else { return };
+    let Some(harness) = Harness::new() else { return };
     let who_has = arp(
         (WEB.mac, BROADCAST),
         etherparse::ArpOperation::REQUEST,
@@ -34,21 +34,21 @@ fn truncated_workload_frames_are_dropped() {
     ] {
         for length in 14..frame.len() {
             let what = format!("{length} bytes of {what}");
-            if length < least(&frame) {
-                bench
+            if length < min_frame_size(&frame) {
+                harness
                     .run("from_endpoint", &frame[..length], Context::default())
                     .expect_err(&what);
                 continue;
             }
-            let fate = bench.fate("from_endpoint", &what, &frame[..length], Context::default());
-            assert_eq!(fate, dropped(Reason::Truncated), "{what}");
+            let outcome = harness.fate("from_endpoint", &what, &frame[..length], Context::default());
+            assert_eq!(outcome, dropped(Reason::Truncated), "{what}");
         }
     }
 }
 
 #[test]
 fn truncated_tunnel_packets_are_never_delivered() {
-    let Some(bench) = Bench::new() else { return };
+    let Some(harness) = Harness::new() else { return };
     let tunnel = Tunnel::inbound(RED);
     for (what, frame, udp) in [
         ("IPv4 in IPv4", tunnel.by_b(&udp4(&DB, &API)), 34),
@@ -58,20 +58,20 @@ fn truncated_tunnel_packets_are_never_delivered() {
     ] {
         for length in 14..frame.len() {
             let what = format!("{length} bytes of {what}");
-            if length < least(&frame) {
-                bench
+            if length < min_frame_size(&frame) {
+                harness
                     .run("from_underlay", &frame[..length], Context::default())
                     .expect_err(&what);
                 continue;
             }
-            let fate = bench.fate("from_underlay", &what, &frame[..length], Context::default());
+            let outcome = harness.fate("from_underlay", &what, &frame[..length], Context::default());
             let expected = match length - udp {
                 // Without a complete UDP header, the packet is not recognized as a tunnel packet.
                 ..8 => Fate::Passed,
                 // The frame is shorter than the outer IP header's length.
                 _ => Fate::Dropped(Reason::Truncated, 0, 0),
             };
-            assert_eq!(fate, expected, "{what}");
+            assert_eq!(outcome, expected, "{what}");
         }
     }
 }

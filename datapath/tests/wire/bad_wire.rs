@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use crate::namespace::{Namespace, ip, privileged};
-use crate::relay::{Done, Faults, while_relayed};
-use crate::topology::{FAR, ONE, Wire};
+use crate::relay::{Faults, RelayStats, while_relayed};
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::streams_bytes;
-use crate::underlay::{UNDERLAY, Way};
+use crate::underlay::{Tunnel, UNDERLAY};
 
 const BYTES: usize = 1 << 20;
 
-fn streams_arrive(way: Way) {
+fn streams_arrive(way: Tunnel) {
     if !privileged() {
         return;
     }
@@ -30,10 +30,10 @@ fn streams_arrive(way: Way) {
             "netns",
             &between.name,
         ]);
-        between.set(&format!("net/ipv6/conf/{end}/disable_ipv6"), "1");
+        between.sysctl(&format!("net/ipv6/conf/{end}/disable_ipv6"), "1");
         between.ip(&["link", "set", end, "up"]);
     }
-    let mut wire = Wire::of(way, a, b);
+    let mut wire = Topology::of(way, a, b);
     for host in [&wire.a, &wire.b] {
         // Disable segmentation offload, so that faults hit individual packets.
         host.namespace
@@ -45,7 +45,7 @@ fn streams_arrive(way: Way) {
         late: 30,
         doubled: 10,
     };
-    let done = Done::default();
+    let done = RelayStats::default();
     while_relayed(&between, ["left", "right"], faults, &done, || {
         for (client, server, to) in [(&one, &far, FAR), (&far, &one, ONE)] {
             for address in to.addresses() {
@@ -63,10 +63,10 @@ fn streams_arrive(way: Way) {
 
 #[test]
 fn tcp_survives_loss_and_reordering_over_vxlan() {
-    streams_arrive(Way::over(false));
+    streams_arrive(Tunnel::over(false));
 }
 
 #[test]
 fn tcp_survives_loss_and_reordering_over_geneve_ipv6() {
-    streams_arrive(Way::over(true).geneve());
+    streams_arrive(Tunnel::over(true).geneve());
 }

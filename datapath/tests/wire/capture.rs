@@ -19,11 +19,11 @@ pub(crate) struct Capture {
 impl Capture {
     /// Starts capturing on an interface of the calling thread's namespace.
     pub(crate) fn start(interface: &str) -> io::Result<Self> {
-        Self::of(interface, libc::ETH_P_ALL as u16)
+        Self::for_ether_type(interface, libc::ETH_P_ALL as u16)
     }
 
     /// Like `start`, but for one EtherType. Such a socket sees only frames that the ingress programs passed.
-    pub(crate) fn of(interface: &str, ether_type: u16) -> io::Result<Self> {
+    pub(crate) fn for_ether_type(interface: &str, ether_type: u16) -> io::Result<Self> {
         let index = nix::net::if_::if_nametoindex(interface)?;
         let protocol = ether_type.to_be();
         // SAFETY: no pointers.
@@ -100,14 +100,14 @@ impl Capture {
                     return Some(frame);
                 }
             }
-            if !self.waits(deadline) {
+            if !self.wait_readable(deadline) {
                 return None;
             }
         }
     }
 
     /// Returns whether a frame arrives within `deadline`.
-    pub(crate) fn waits(&self, deadline: Duration) -> bool {
+    pub(crate) fn wait_readable(&self, deadline: Duration) -> bool {
         let timeout = PollTimeout::try_from(deadline).expect("timeout in range");
         let mut ready = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
         poll(&mut ready, timeout).expect("poll") > 0

@@ -10,36 +10,36 @@ use nix::sys::socket::{
     sockopt::{UdpGroSegment, UdpGsoSegment},
 };
 
-use crate::device::{counted, device};
+use crate::device::{device, packet_count};
 use crate::host::Host;
 use crate::identity::{Identity, VNI};
 use crate::namespace::{DEADLINE, Namespace, privileged};
 use crate::nested::{INSIDE, nest};
-use crate::topology::{FAR, ONE, Wire};
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{echoes, exchange, streams};
-use crate::underlay::{UNDERLAY, Way};
+use crate::underlay::{Tunnel, UNDERLAY};
 
-const WAYS: [Way; 2] = [Way::over(false), Way::over(true)];
-const GENEVE_WAYS: [Way; 2] = [WAYS[0].geneve(), WAYS[1].geneve()];
+const WAYS: [Tunnel; 2] = [Tunnel::over(false), Tunnel::over(true)];
+const GENEVE_WAYS: [Tunnel; 2] = [WAYS[0].geneve(), WAYS[1].geneve()];
 
 /// Creates a nested tunnel between two workloads.
 fn nested(one: &Namespace, far: &Namespace) {
     nest((one, ONE.v4().into()), (far, FAR.v4().into()), 1300);
 }
 
-fn nested_super_packets(ways: [Way; 2]) {
+fn check_nested_gso(ways: [Tunnel; 2]) {
     if !privileged() {
         return;
     }
     for way in ways {
         let device = device(way.geneve);
-        let mut wire = Wire::new(way);
-        wire.a.device();
-        wire.b.device();
+        let mut wire = Topology::new(way);
+        wire.a.add_tunnel_device();
+        wire.b.add_tunnel_device();
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         nested(&one, &far);
         streams(&one, &far, INSIDE[1].into());
-        let sent = counted(&wire.a.namespace, device, "tx");
+        let sent = packet_count(&wire.a.namespace, device, "tx");
         assert!(sent > 0, "{way:?}: no packet went through the device");
         let drops = wire.a.drops();
         assert!(
@@ -47,21 +47,21 @@ fn nested_super_packets(ways: [Way; 2]) {
             "{way:?}: {drops:?}"
         );
         // Non-GSO packets also take the device, so that a NIC can locate their inner checksum.
-        let before = counted(&wire.a.namespace, device, "tx");
+        let before = packet_count(&wire.a.namespace, device, "tx");
         echoes(&one, &far, INSIDE[1].into(), 1000);
-        assert!(counted(&wire.a.namespace, device, "tx") > before, "{way:?}");
+        assert!(packet_count(&wire.a.namespace, device, "tx") > before, "{way:?}");
     }
 }
 
 #[test]
 fn nested_tunnel_gso_packets_use_vxlan_device() {
-    nested_super_packets(WAYS);
+    check_nested_gso(WAYS);
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
 fn nested_tunnel_gso_packets_use_geneve_device() {
-    nested_super_packets(GENEVE_WAYS);
+    check_nested_gso(GENEVE_WAYS);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn nested_tunnel_gso_packets_are_dropped_without_device() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(WAYS[0]);
+    let mut wire = Topology::new(WAYS[0]);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     nested(&one, &far);
     let listener = far.run(|| TcpListener::bind((INSIDE[1], 0)).expect("bind"));
@@ -78,41 +78,41 @@ fn nested_tunnel_gso_packets_are_dropped_without_device() {
     stream.write_all(&[7; 30_000]).expect("it fits the socket's buffer");
     let dropped = wire
         .a
-        .eventually(|drops| drops.get(&(ONE.endpoint(), "unsegmentable")).copied());
+        .wait_for_drop(|drops| drops.get(&(ONE.endpoint(), "unsegmentable")).copied());
     assert!(dropped > 0);
 }
 
 /// Without the underlay program, as on an interface that is not a known uplink, tunnel packets arrive through the
 /// tunnel device and are forwarded as usual.
-fn deaf_underlay(ways: [Way; 2]) {
+fn check_without_underlay_program(ways: [Tunnel; 2]) {
     if !privileged() {
         return;
     }
     for way in ways {
-        let mut wire = Wire::new(way);
+        let mut wire = Topology::new(way);
         for host in [&mut wire.a, &mut wire.b] {
-            host.device();
-            host.deafen();
+            host.add_tunnel_device();
+            host.remove_underlay_program();
         }
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         exchange("there", &one, &far, FAR);
         exchange("back", &far, &one, ONE);
-        wire.dropped_nothing("by the device");
+        wire.assert_no_drops("by the device");
         for host in [&wire.a, &wire.b] {
-            assert!(counted(&host.namespace, device(way.geneve), "rx") > 0, "{way:?}");
+            assert!(packet_count(&host.namespace, device(way.geneve), "rx") > 0, "{way:?}");
         }
     }
 }
 
 #[test]
 fn vxlan_device_receives_without_underlay_program() {
-    deaf_underlay(WAYS);
+    check_without_underlay_program(WAYS);
 }
 
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
 fn geneve_device_receives_without_underlay_program() {
-    deaf_underlay(GENEVE_WAYS);
+    check_without_underlay_program(GENEVE_WAYS);
 }
 
 /// Prepends a VXLAN header (RFC 7348 section 5) or a Geneve header (RFC 8926 section 3.4) to a frame.
@@ -170,15 +170,15 @@ fn send(host: &Host, to: IpAddr, header: Header, vni: u32, frame: &[u8]) {
 }
 
 /// Additional tunnel headers to test, each with its expected drop reason.
-type More = &'static [(Header, &'static str)];
+type ExtraCases = &'static [(Header, &'static str)];
 
-fn checked(way: Way, header: Header, more: More) {
+fn check_device_validation(way: Tunnel, header: Header, more: ExtraCases) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
-    wire.b.device();
-    wire.b.deafen();
+    let mut wire = Topology::new(way);
+    wire.b.add_tunnel_device();
+    wire.b.remove_underlay_program();
     let far = wire.b.workload(FAR);
     wire.b.namespace.ip(&["addr", "add", "192.0.2.77/24", "dev", UNDERLAY]);
     wire.a.namespace.ip(&["addr", "add", "192.0.2.66/24", "dev", UNDERLAY]);
@@ -205,12 +205,12 @@ fn checked(way: Way, header: Header, more: More) {
         let before = wire.b.drops().get(&key).copied().unwrap_or(0);
         send(&wire.a, to, header, vni, &frame);
         wire.b
-            .eventually(|drops| drops.get(&key).copied().filter(|count| *count > before));
+            .wait_for_drop(|drops| drops.get(&key).copied().filter(|count| *count > before));
     }
     for (odd, reason) in more {
         println!("{odd:?}");
         send(&wire.a, ours, *odd, VNI, &good);
-        wire.b.eventually(|drops| drops.get(&(0, *reason)).copied());
+        wire.b.wait_for_drop(|drops| drops.get(&(0, *reason)).copied());
     }
     // A source address that is not a known VTEP.
     wire.a.namespace.run(|| {
@@ -220,25 +220,29 @@ fn checked(way: Way, header: Header, more: More) {
             .send_to(&packet, SocketAddr::new(ours, header.port()))
             .expect("send");
     });
-    wire.b.eventually(|drops| drops.get(&(0, "unknown_vtep")).copied());
+    wire.b.wait_for_drop(|drops| drops.get(&(0, "unknown_vtep")).copied());
 }
 
 #[test]
 fn vxlan_device_packets_are_validated() {
-    checked(WAYS[0], Header::Vxlan, &[]);
+    check_device_validation(WAYS[0], Header::Vxlan, &[]);
 }
 
 /// Also tests an unknown option, a critical option and the O bit, which the kernel exposes from Linux 6.2 on.
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
 fn geneve_device_packets_are_validated() {
-    const ODD: More = &[
+    const BAD_HEADERS: ExtraCases = &[
         (Header::Geneve(0, &[1, 1, 1, 0]), "geneve_option"),
         (Header::Geneve(0x40, &[1, 1, 0x81, 0]), "geneve_option"),
         (Header::Geneve(0x80, &[]), "geneve_control"),
     ];
-    let told = crate::kernel_is_at_least((6, 2));
-    checked(GENEVE_WAYS[0], Header::Geneve(0, &[]), &ODD[..if told { 3 } else { 2 }]);
+    let checks_control_bit = crate::kernel_is_at_least((6, 2));
+    check_device_validation(
+        GENEVE_WAYS[0],
+        Header::Geneve(0, &[]),
+        &BAD_HEADERS[..if checks_control_bit { 3 } else { 2 }],
+    );
 }
 
 /// Binds a UDP socket of `to`'s address family in the calling thread's namespace.
@@ -258,13 +262,13 @@ fn send_segmented(from: &Namespace, to: SocketAddr) {
 }
 
 /// Checks that a UDP GSO packet arrives as separate datagrams.
-fn segmented_datagrams(ways: [Way; 2]) {
+fn segmented_datagrams(ways: [Tunnel; 2]) {
     if !privileged() {
         return;
     }
     for way in ways {
-        let mut wire = Wire::new(way);
-        wire.b.device();
+        let mut wire = Topology::new(way);
+        wire.b.add_tunnel_device();
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
             let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("bind"));
@@ -305,7 +309,7 @@ fn udp_gso_without_device_reaches_only_gro_sockets() {
         return;
     }
     for way in WAYS {
-        let mut wire = Wire::new(way);
+        let mut wire = Topology::new(way);
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
             let mut buffer = [0; 10_000];

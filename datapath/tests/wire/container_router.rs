@@ -1,17 +1,17 @@
 //! A workload that routes between two networks, so packets leave one tunnel and enter another.
 
-use crate::device::{counted, device};
+use crate::device::{device, packet_count};
 use crate::identity::Identity;
 use crate::namespace::{Namespace, privileged};
-use crate::topology::{FAR, ONE, Wire};
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{STREAM, echo_sizes, streams};
-use crate::underlay::{A, B, UNDERLAY, Way};
+use crate::underlay::{A, B, Tunnel, UNDERLAY};
 use crate::workload::{INTERFACE, MTU, host_side};
 
 /// The workload on host B in the second network. `ONE`, on host A, routes between it and `FAR`.
 const OTHER: Identity = Identity::routed(8);
 /// `ONE`'s identity in the second network.
-const ONE_THERE: Identity = Identity::routed(1);
+const ONE_IN_SECOND_NETWORK: Identity = Identity::routed(1);
 
 /// Whether segmentation and checksum offloads are enabled on the interfaces. They are by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,10 +24,10 @@ const ON: [&str; 8] = ["tx", "on", "tso", "on", "gso", "on", "gro", "on"];
 const OFF: [&str; 8] = ["tx", "off", "tso", "off", "gso", "off", "gro", "off"];
 
 /// The number of MTU-sized packets in the two IPv4 streams. With offloads, the router forwards fewer and larger ones.
-const WHOLE: u64 = 2 * (STREAM / MTU as usize) as u64;
+const MTU_SIZED_PACKETS: u64 = 2 * (STREAM / MTU as usize) as u64;
 
 /// Adds routes to the `network` prefixes via `forwarder`.
-fn by(workload: &Namespace, network: &[&str; 2], forwarder: Identity) {
+fn add_routes(workload: &Namespace, network: &[&str; 2], forwarder: Identity) {
     for (to, via) in network.iter().zip(forwarder.addresses()) {
         let family = if via.is_ipv4() { "-4" } else { "-6" };
         workload.ip(&[family, "route", "add", to, "via", &via.to_string(), "dev", INTERFACE]);
@@ -44,29 +44,29 @@ fn forwarded(namespace: &Namespace) -> u64 {
     count.parse().expect("a number")
 }
 
-fn forwards(way: Way, offloads: Offloads) {
+fn forwards(way: Tunnel, offloads: Offloads) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
+    let mut wire = Topology::new(way);
     for host in [&mut wire.a, &mut wire.b] {
         if offloads == Offloads::On {
             // GSO packets that are routed from one tunnel into another need the tunnel device.
-            host.device();
+            host.add_tunnel_device();
         }
         host.segment(1, MTU);
-        host.forwards_for(ONE, 1);
-        host.forwards_for(ONE_THERE, 0);
+        host.allow_source_network(ONE, 1);
+        host.allow_source_network(ONE_IN_SECOND_NETWORK, 0);
     }
     let (far, other) = (wire.b.workload(FAR), wire.b.workload(OTHER));
     let router = wire.a.workload(ONE);
-    wire.a.interface(&router, ONE_THERE, "eth1");
+    wire.a.interface(&router, ONE_IN_SECOND_NETWORK, "eth1");
     wire.a.remote(OTHER, B);
-    wire.b.remote(ONE_THERE, A);
-    router.set("net/ipv4/ip_forward", "1");
-    router.set("net/ipv6/conf/all/forwarding", "1");
-    by(&far, &["10.1.0.0/16", "fd00:0:0:2::/64"], ONE);
-    by(&other, &["10.0.0.0/16", "fd00:0:0:1::/64"], ONE_THERE);
+    wire.b.remote(ONE_IN_SECOND_NETWORK, A);
+    router.sysctl("net/ipv4/ip_forward", "1");
+    router.sysctl("net/ipv6/conf/all/forwarding", "1");
+    add_routes(&far, &["10.1.0.0/16", "fd00:0:0:2::/64"], ONE);
+    add_routes(&other, &["10.0.0.0/16", "fd00:0:0:1::/64"], ONE_IN_SECOND_NETWORK);
     for (namespace, interface) in [
         (&far, INTERFACE),
         (&other, INTERFACE),
@@ -75,7 +75,7 @@ fn forwards(way: Way, offloads: Offloads) {
         (&wire.b.namespace, UNDERLAY),
         (&wire.a.namespace, UNDERLAY),
         (&wire.a.namespace, &host_side(ONE)),
-        (&wire.a.namespace, &host_side(ONE_THERE)),
+        (&wire.a.namespace, &host_side(ONE_IN_SECOND_NETWORK)),
     ] {
         let switches = match offloads {
             Offloads::On => &ON,
@@ -91,37 +91,37 @@ fn forwards(way: Way, offloads: Offloads) {
         }
     }
     let count = forwarded(&router);
-    println!("{way:?}, {offloads:?}: {count} of {WHOLE} went by the router");
+    println!("{way:?}, {offloads:?}: {count} of {MTU_SIZED_PACKETS} went by the router");
     match offloads {
         Offloads::On => {
             assert!(
-                (1..WHOLE).contains(&count),
+                (1..MTU_SIZED_PACKETS).contains(&count),
                 "the router forwarded {count} packets, expected fewer GSO packets"
             );
-            let sent = counted(&wire.a.namespace, device(false), "tx");
+            let sent = packet_count(&wire.a.namespace, device(false), "tx");
             assert!(sent > 0, "no GSO packet went through the tunnel device");
         }
-        Offloads::Off => assert!(count >= WHOLE, "the router forwarded only {count} packets"),
+        Offloads::Off => assert!(count >= MTU_SIZED_PACKETS, "the router forwarded only {count} packets"),
     }
-    wire.dropped_nothing("by the router");
+    wire.assert_no_drops("by the router");
 }
 
 #[test]
 fn routes_over_vxlan() {
-    forwards(Way::over(false), Offloads::Off);
+    forwards(Tunnel::over(false), Offloads::Off);
 }
 
 #[test]
 fn routes_over_vxlan_with_offloads() {
-    forwards(Way::over(false), Offloads::On);
+    forwards(Tunnel::over(false), Offloads::On);
 }
 
 #[test]
 fn routes_over_vxlan_ipv6_with_offloads() {
-    forwards(Way::over(true), Offloads::On);
+    forwards(Tunnel::over(true), Offloads::On);
 }
 
 #[test]
 fn routes_over_geneve_ipv6() {
-    forwards(Way::over(true).geneve(), Offloads::Off);
+    forwards(Tunnel::over(true).geneve(), Offloads::Off);
 }

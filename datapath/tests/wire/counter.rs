@@ -41,11 +41,11 @@ pub(crate) struct Counter {
 impl Counter {
     /// Attaches a counter to an interface's ingress.
     pub(crate) fn attached(namespace: &Namespace, interface: &str, place: Place) -> Self {
-        let map = array();
-        let program = counting(&map);
+        let map = create_array();
+        let program = load_counter_program(&map);
         let bpffs = Bpffs::mount();
         let pin = bpffs.path().join("counter");
-        pinned(&program, &pin);
+        pin_program(&program, &pin);
         let mut program = SchedClassifier::from_pin(&pin).expect("it was pinned");
         namespace.run(|| {
             // Fails harmlessly if the qdisc already exists.
@@ -123,7 +123,7 @@ fn bpf<T>(command: i64, attributes: &T) -> io::Result<i32> {
         .ok_or_else(io::Error::last_os_error)
 }
 
-fn array() -> OwnedFd {
+fn create_array() -> OwnedFd {
     let attributes = Create {
         kind: ARRAY,
         key_size: 4,
@@ -143,7 +143,7 @@ fn instruction(operation: u8, registers: u8, offset: i16, immediate: i32) -> u64
 }
 
 /// Loads a program that increments the map's entry and returns -1 (`TC_ACT_UNSPEC`), so the next program runs.
-fn counting(map: &OwnedFd) -> OwnedFd {
+fn load_counter_program(map: &OwnedFd) -> OwnedFd {
     let instructions = [
         instruction(0x62, 0x0a, -4, 0),              // *(u32 *)(r10 - 4) = 0
         instruction(0xbf, 0xa2, 0, 0),               // r2 = r10
@@ -169,7 +169,7 @@ fn counting(map: &OwnedFd) -> OwnedFd {
     unsafe { OwnedFd::from_raw_fd(program) }
 }
 
-fn pinned(program: &OwnedFd, pin: &Path) {
+fn pin_program(program: &OwnedFd, pin: &Path) {
     let path = CString::new(pin.as_os_str().as_encoded_bytes()).expect("no NUL in the path");
     let attributes = Pin {
         path: path.as_ptr() as u64,

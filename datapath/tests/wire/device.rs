@@ -13,7 +13,7 @@ pub(crate) const fn device(geneve: bool) -> &'static str {
 }
 
 /// An interface's packet count. `counter` is `rx` or `tx`.
-pub(crate) fn counted(namespace: &Namespace, interface: &str, counter: &str) -> u64 {
+pub(crate) fn packet_count(namespace: &Namespace, interface: &str, counter: &str) -> u64 {
     let shown = namespace.must("ip", &["-s", "-j", "link", "show", "dev", interface]);
     let (_, behind) = shown.split_once(&format!("\"{counter}\":")).expect("a side");
     let (_, behind) = behind.split_once("\"packets\":").expect("its packets");
@@ -23,7 +23,7 @@ pub(crate) fn counted(namespace: &Namespace, interface: &str, counter: &str) -> 
 
 impl Host {
     /// Creates a tunnel device for the host's encapsulation, configured as the datapath does.
-    pub(crate) fn device(&mut self) {
+    pub(crate) fn add_tunnel_device(&mut self) {
         let name = device(self.geneve);
         let kind = if self.geneve {
             format!("geneve external dstport {GENEVE}")
@@ -37,7 +37,7 @@ impl Host {
             .ip(&["link", "set", name, "arp", "off", "addrgenmode", "none", "up"]);
         let index = self.namespace.ifindex(name);
         let settings = self.settings;
-        self.set(if self.geneve {
+        self.write_settings(if self.geneve {
             Settings {
                 geneve_device: index,
                 ..settings
@@ -51,14 +51,14 @@ impl Host {
     }
 
     /// Removes the underlay program, so that tunnel packets go to the host's stack.
-    pub(crate) fn deafen(&mut self) {
+    pub(crate) fn remove_underlay_program(&mut self) {
         let map = self.ebpf.map_mut("PROGRAMS").expect("the map exists");
         let mut programs: ProgramArray<&mut MapData> = map.try_into().expect("a program array");
         programs.clear_index(&SLOT_FROM_UNDERLAY).expect("the slot is in use");
     }
 
     /// Writes the `SETTINGS` map.
-    pub(crate) fn set(&mut self, settings: Settings) {
+    pub(crate) fn write_settings(&mut self, settings: Settings) {
         self.settings = settings;
         let map = self.ebpf.map_mut("SETTINGS").expect("the map exists");
         Array::<&mut MapData, Settings>::try_from(map)

@@ -8,19 +8,19 @@ use etherparse::PacketBuilder;
 use crate::capture::Capture;
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::routed::Routed;
-use crate::tables::gateway;
-use crate::topology::{FAR, ONE, Wire};
+use crate::tables::router_identity;
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{echo_sizes, streams_bytes};
-use crate::tshark::{Dissected, dissect, dissected};
-use crate::underlay::{self, A, B, UNDERLAY, Way};
+use crate::tshark::{Dissected, dissect, dissect_valid};
+use crate::underlay::{self, A, B, Tunnel, UNDERLAY};
 use crate::workload::{INTERFACE, MTU, host_side};
 
 /// The IEEE 802 local experimental EtherType.
 const ETHER_TYPE: u16 = 0x88b5;
 /// Disables offloads, so that captured frames are segmented and checksummed as on a physical link.
-pub(crate) const WHOLE: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
+pub(crate) const NO_TX_OFFLOADS: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
 
-fn listens(namespace: &Namespace, interface: &str) -> Capture {
+fn start_capture(namespace: &Namespace, interface: &str) -> Capture {
     namespace.run(|| Capture::start(interface).expect("open a packet socket"))
 }
 
@@ -36,7 +36,7 @@ fn pings(from: &Namespace, to: &str, arguments: &[&str]) -> bool {
 }
 
 /// Asserts that each of these protocol chains occurs in at least one frame.
-fn seen(what: &str, frames: &[Dissected], chains: &[&str]) {
+fn assert_protocols_seen(what: &str, frames: &[Dissected], chains: &[&str]) {
     for chain in chains {
         let count = frames.iter().filter(|frame| frame.protocols.contains(chain)).count();
         assert!(count > 0, "{what}: no {chain} among {frames:#?}");
@@ -59,14 +59,14 @@ fn wireshark_detects_corrupt_frames() {
     header[25] ^= 1;
     let short = good[..38].to_vec();
     let read = dissect(&[good, checksum, header, short]);
-    let wrong: Vec<bool> = read.iter().map(Dissected::is_wrong).collect();
+    let wrong: Vec<bool> = read.iter().map(Dissected::has_errors).collect();
     assert_eq!(wrong, [false, true, true, true], "{read:?}");
 }
 
 /// Sends non-IP frames of minimum and maximum size from `ONE` to `FAR`.
-fn strange_frames(one: &Namespace, far: &Namespace) {
-    let [here, there] =
-        [one, far].map(|workload| workload.run(|| Capture::of(INTERFACE, ETHER_TYPE).expect("open a packet socket")));
+fn send_non_ip_frames(one: &Namespace, far: &Namespace) {
+    let [here, there] = [one, far]
+        .map(|workload| workload.run(|| Capture::for_ether_type(INTERFACE, ETHER_TYPE).expect("open a packet socket")));
     for size in [46, MTU as usize] {
         let frame = [&FAR.mac()[..], &ONE.mac(), &ETHER_TYPE.to_be_bytes(), &vec![7; size]].concat();
         here.send(&frame).expect("send");
@@ -75,11 +75,11 @@ fn strange_frames(one: &Namespace, far: &Namespace) {
     }
 }
 
-fn through_tunnels(way: Way) {
+fn through_tunnels(way: Tunnel) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
+    let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     for (namespace, interface) in [
         (&one, INTERFACE),
@@ -88,13 +88,16 @@ fn through_tunnels(way: Way) {
         (&wire.b.namespace, UNDERLAY),
         (&wire.a.namespace, &host_side(ONE)),
     ] {
-        namespace.offload(interface, &WHOLE);
+        namespace.offload(interface, &NO_TX_OFFLOADS);
     }
     for workload in [&one, &far] {
         // Keep the ports within the range that `tshark.rs` decodes as plain data.
-        workload.set("net/ipv4/ip_local_port_range", "20000 40000");
+        workload.sysctl("net/ipv4/ip_local_port_range", "20000 40000");
     }
-    let (outside, inside) = (listens(&wire.b.namespace, UNDERLAY), listens(&one, INTERFACE));
+    let (outside, inside) = (
+        start_capture(&wire.b.namespace, UNDERLAY),
+        start_capture(&one, INTERFACE),
+    );
     for address in FAR.addresses() {
         assert!(pings(&one, &address.to_string(), &[]), "{address}");
         let most = MTU as usize - if address.is_ipv4() { 28 } else { 48 };
@@ -105,14 +108,14 @@ fn through_tunnels(way: Way) {
     for address in ONE.addresses() {
         streams_bytes(&far, &one, address, 100_000);
     }
-    strange_frames(&one, &far);
+    send_non_ip_frames(&one, &far);
     // Lower the MTU to provoke path MTU errors.
     wire.a.segment(0, 1300);
     for address in FAR.addresses() {
         streams_bytes(&one, &far, address, 100_000);
     }
 
-    let tunnels = dissected("to the underlay", &outside.frames());
+    let tunnels = dissect_valid("to the underlay", &outside.frames());
     let kind = if way.geneve { "geneve" } else { "vxlan" };
     for frame in &tunnels {
         let ours = ["ip", "data"].map(|inner| format!("udp:{kind}:eth:ethertype:{inner}"));
@@ -131,11 +134,11 @@ fn through_tunnels(way: Way) {
         "data",
     ]
     .map(|inner| format!("eth:ethertype:{outer}:udp:{kind}:eth:ethertype:{inner}"));
-    seen("to the underlay", &tunnels, &chains.each_ref().map(String::as_str));
+    assert_protocols_seen("to the underlay", &tunnels, &chains.each_ref().map(String::as_str));
 
     let frames = inside.frames();
-    let answers = dissected("to the workload", &frames);
-    seen(
+    let answers = dissect_valid("to the workload", &frames);
+    assert_protocols_seen(
         "to the workload",
         &answers,
         &["eth:ethertype:arp", "ip:tcp", "ipv6:tcp"],
@@ -159,22 +162,22 @@ fn through_tunnels(way: Way) {
 
 #[test]
 fn vxlan_over_ipv4_is_well_formed() {
-    through_tunnels(Way::over(false));
+    through_tunnels(Tunnel::over(false));
 }
 
 #[test]
 fn vxlan_over_ipv6_is_well_formed() {
-    through_tunnels(Way::over(true));
+    through_tunnels(Tunnel::over(true));
 }
 
 #[test]
 fn geneve_over_ipv4_is_well_formed() {
-    through_tunnels(Way::over(false).geneve());
+    through_tunnels(Tunnel::over(false).geneve());
 }
 
 #[test]
 fn geneve_over_ipv6_is_well_formed() {
-    through_tunnels(Way::over(true).geneve());
+    through_tunnels(Tunnel::over(true).geneve());
 }
 
 #[test]
@@ -182,24 +185,24 @@ fn router_icmp_is_well_formed() {
     if !privileged() {
         return;
     }
-    let wire = Routed::new(Way::over(false), 1300);
-    wire.one.offload(INTERFACE, &WHOLE);
-    let inside = listens(&wire.one, INTERFACE);
+    let wire = Routed::new(Tunnel::over(false), 1300);
+    wire.one.offload(INTERFACE, &NO_TX_OFFLOADS);
+    let inside = start_capture(&wire.one, INTERFACE);
     let behind = wire.far_identity().addresses();
-    for (gateway, far) in gateway(0).addresses().into_iter().zip(behind) {
+    for (gateway, far) in router_identity(0).addresses().into_iter().zip(behind) {
         let (gateway, far) = (gateway.to_string(), far.to_string());
         assert!(pings(&wire.one, &gateway, &[]), "{gateway}");
         assert!(pings(&wire.one, &far, &[]), "{far}");
         assert!(!pings(&wire.one, &far, &["-t", "1"]), "{far}: the TTL expires");
         assert!(!pings(&wire.one, &far, &["-M", "do", "-s", "1320"]), "{far}: too large");
     }
-    for nobody in ["10.1.77.77", "fd00::2:0:0:0:7777", "203.0.113.7", "2001:db8::7"] {
-        assert!(!pings(&wire.one, nobody, &[]), "{nobody}");
+    for unreachable in ["10.1.77.77", "fd00::2:0:0:0:7777", "203.0.113.7", "2001:db8::7"] {
+        assert!(!pings(&wire.one, unreachable, &[]), "{unreachable}");
     }
     let frames = inside.frames();
     println!("dropped: {:?}", wire.wire.a.drops());
-    let read = dissected("to the workload", &frames);
-    seen(
+    let read = dissect_valid("to the workload", &frames);
+    assert_protocols_seen(
         "to the workload",
         &read,
         &["ip:icmp:ip:icmp", "ipv6:icmpv6:ipv6:icmpv6"],
@@ -244,10 +247,10 @@ fn probe_replies_are_well_formed() {
         return;
     }
     for v6 in [false, true] {
-        let wire = Wire::new(Way::over(v6));
-        wire.b.namespace.offload(UNDERLAY, &WHOLE);
-        wire.a.namespace.offload(UNDERLAY, &WHOLE);
-        let outside = listens(&wire.b.namespace, UNDERLAY);
+        let wire = Topology::new(Tunnel::over(v6));
+        wire.b.namespace.offload(UNDERLAY, &NO_TX_OFFLOADS);
+        wire.a.namespace.offload(UNDERLAY, &NO_TX_OFFLOADS);
+        let outside = start_capture(&wire.b.namespace, UNDERLAY);
         wire.b.namespace.run(|| {
             let socket = if v6 {
                 UdpSocket::bind((std::net::Ipv6Addr::from(underlay::v6(B)), PROBE_PORT))
@@ -268,8 +271,8 @@ fn probe_replies_are_well_formed() {
             }));
             answers.len() == 4
         });
-        let read = dissected("answers", &answers);
-        seen("answers", &read, &["udp:vxlan:eth:ethertype"]);
+        let read = dissect_valid("answers", &answers);
+        assert_protocols_seen("answers", &read, &["udp:vxlan:eth:ethertype"]);
         assert!(
             read.iter()
                 .all(|frame| frame.protocols.contains("udp:vxlan:eth:ethertype")),

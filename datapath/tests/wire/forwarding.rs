@@ -2,58 +2,58 @@
 
 use crate::identity::Identity;
 use crate::namespace::{Namespace, privileged};
-use crate::topology::{FAR, ONE, TWO, Wire};
+use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::{exchange, streams};
-use crate::underlay::Way;
+use crate::underlay::Tunnel;
 
-fn through(wire: &Wire, what: &str, client: &Namespace, server: &Namespace, identity: Identity) {
+fn exchange_without_drops(wire: &Topology, what: &str, client: &Namespace, server: &Namespace, identity: Identity) {
     exchange(what, client, server, identity);
-    wire.dropped_nothing(what);
+    wire.assert_no_drops(what);
 }
 
-fn across(way: Way) {
+fn across(way: Tunnel) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
+    let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
-    through(&wire, "there", &one, &far, FAR);
-    through(&wire, "back", &far, &one, ONE);
+    exchange_without_drops(&wire, "there", &one, &far, FAR);
+    exchange_without_drops(&wire, "back", &far, &one, ONE);
 }
 
 #[test]
 fn forwards_across_hosts_over_ipv4() {
-    across(Way::over(false));
+    across(Tunnel::over(false));
 }
 
 #[test]
 fn forwards_across_hosts_over_ipv6() {
-    across(Way::over(true));
+    across(Tunnel::over(true));
 }
 
 #[test]
 fn forwards_across_hosts_over_geneve_ipv4() {
-    across(Way::over(false).geneve());
+    across(Tunnel::over(false).geneve());
 }
 
 #[test]
 fn forwards_across_hosts_over_geneve_ipv6() {
-    across(Way::over(true).geneve());
+    across(Tunnel::over(true).geneve());
 }
 
 #[test]
 fn forwards_with_unresolved_next_hop_over_ipv4() {
-    across(Way {
+    across(Tunnel {
         resolved: false,
-        ..Way::over(false)
+        ..Tunnel::over(false)
     });
 }
 
 #[test]
 fn forwards_with_unresolved_next_hop_over_ipv6() {
-    across(Way {
+    across(Tunnel {
         resolved: false,
-        ..Way::over(true)
+        ..Tunnel::over(true)
     });
 }
 
@@ -62,9 +62,9 @@ fn forwards_on_one_host() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     let (one, two) = (wire.a.workload(ONE), wire.a.workload(TWO));
-    through(&wire, "next door", &one, &two, TWO);
+    exchange_without_drops(&wire, "next door", &one, &two, TWO);
 }
 
 /// The stack learns the smaller path MTU from the ICMP errors that eBPF generates for GSO packets.
@@ -73,7 +73,7 @@ fn tcp_adapts_to_smaller_path_mtu() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     wire.a.segment(0, 1300);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     for address in FAR.addresses() {

@@ -52,7 +52,7 @@ impl Host {
             sets: 0,
             harmless: vec!["multicast", "not_forwarded", "dad_probe"],
         };
-        host.set(settings);
+        host.write_settings(settings);
         for (slot, program) in SLOT_PROGRAMS {
             host.slot(slot, program);
         }
@@ -110,18 +110,18 @@ impl Host {
         link(&self.namespace, workload, identity, interface);
         let host_side = host_side(identity);
         self.port(identity, &host_side, PORT_NAMESPACE);
-        workload.ready(interface);
+        workload.wait_until_up(interface);
     }
 
     /// Makes an interface of this host a workload's port.
     pub(crate) fn port(&mut self, identity: Identity, interface: &str, flags: u32) {
         let ifindex = self.namespace.ifindex(interface);
-        self.tell_port(identity, ifindex, flags);
+        self.write_port(identity, ifindex, flags);
         self.attach(interface, "stub_from_endpoint", TcAttachType::Ingress);
         self.attach(interface, "stub_to_endpoint", TcAttachType::Egress);
         self.namespace.ip(&["link", "set", interface, "up"]);
-        self.namespace.ready(interface);
-        self.hears_groups(identity, ifindex);
+        self.namespace.wait_until_up(interface);
+        self.add_flood_port(identity, ifindex);
     }
 
     /// Packets dropped, by endpoint and reason, summed over CPUs.
@@ -139,7 +139,7 @@ impl Host {
     }
 
     /// Polls the drop counters until `seen` returns a value.
-    pub(crate) fn eventually(&self, seen: impl Fn(&BTreeMap<(u32, &'static str), u64>) -> Option<u64>) -> u64 {
+    pub(crate) fn wait_for_drop(&self, seen: impl Fn(&BTreeMap<(u32, &'static str), u64>) -> Option<u64>) -> u64 {
         let mut found = None;
         eventually("a drop is counted", || {
             found = seen(&self.drops());
@@ -155,7 +155,7 @@ impl Host {
     }
 
     /// Asserts that only `harmless` drops occurred since the snapshot `before`.
-    pub(crate) fn dropped_nothing_since(&self, what: &str, before: &BTreeMap<(u32, &'static str), u64>) {
+    pub(crate) fn assert_no_drops_since(&self, what: &str, before: &BTreeMap<(u32, &'static str), u64>) {
         let after = self.drops();
         let harmful = after
             .iter()
@@ -170,8 +170,8 @@ impl Host {
     }
 
     /// Asserts that only `harmless` drops occurred.
-    pub(crate) fn dropped_nothing(&self, what: &str) {
-        self.dropped_nothing_since(what, &BTreeMap::new());
+    pub(crate) fn assert_no_drops(&self, what: &str) {
+        self.assert_no_drops_since(what, &BTreeMap::new());
     }
 }
 
@@ -182,13 +182,13 @@ fn settings(number: u32) -> Settings {
         port: VXLAN,
         geneve_port: GENEVE,
         mark: MARK,
-        kernel: if knows_decap_l3() { KERNEL_DECAP_L3 } else { 0 },
+        kernel: if supports_decap_l3() { KERNEL_DECAP_L3 } else { 0 },
         vxlan_device: 0,
         geneve_device: 0,
     }
 }
 
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
-fn knows_decap_l3() -> bool {
+fn supports_decap_l3() -> bool {
     crate::kernel_is_at_least((6, 3))
 }

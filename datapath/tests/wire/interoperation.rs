@@ -7,13 +7,13 @@ use crate::namespace::{Namespace, privileged};
 use crate::open_vswitch::OpenVSwitch;
 use crate::topology::{FAR, ONE};
 use crate::traffic::{echo_sizes, streams};
-use crate::underlay::{A, B, UNDERLAY, Way, addressed, linked, peer};
-use crate::workload::{INTERFACE, MTU, host_side, plugged};
+use crate::underlay::{A, B, Tunnel, UNDERLAY, configure_underlay, connect_hosts, peer};
+use crate::workload::{INTERFACE, MTU, create_workload, host_side};
 
 /// Disables all offloads.
 const OFF: [&str; 10] = ["tx", "off", "rx", "off", "tso", "off", "gso", "off", "gro", "off"];
 /// Disables the transmit offloads, which a reader of raw packets cannot handle.
-const WHOLE: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
+const NO_TX_OFFLOADS: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
 
 /// Host A and its workload `ONE`, a foreign host B and its workload `FAR`.
 struct Mixed {
@@ -26,15 +26,15 @@ struct Mixed {
 }
 
 impl Mixed {
-    fn new(way: Way, switch: impl FnOnce(&Namespace, &str) -> Option<OpenVSwitch>) -> Self {
+    fn new(way: Tunnel, switch: impl FnOnce(&Namespace, &str) -> Option<OpenVSwitch>) -> Self {
         let (a, b) = (Namespace::new("a"), Namespace::new("b"));
-        linked(&a, &b);
-        addressed(&a, A, UNDERLAY);
-        let far = plugged(&b, FAR);
+        connect_hosts(&a, &b);
+        configure_underlay(&a, A, UNDERLAY);
+        let far = create_workload(&b, FAR);
         let port = host_side(FAR);
         let switch = switch(&b, &port);
-        a.ready(UNDERLAY);
-        b.ready(&port);
+        a.wait_until_up(UNDERLAY);
+        b.wait_until_up(&port);
         let mut a = Host::new(a, A, way.geneve);
         a.peer(B, peer(&a.namespace, way, A, B));
         a.remote(FAR, B);
@@ -58,11 +58,11 @@ impl Mixed {
         self.b.offload(UNDERLAY, &OFF);
     }
 
-    fn converse(&self, what: &str) {
+    fn exchange_traffic(&self, what: &str) {
         let before = self.a.drops();
         one_way(&format!("{what}: there"), &self.one, &self.far, FAR);
         one_way(&format!("{what}: back"), &self.far, &self.one, ONE);
-        self.a.dropped_nothing_since(what, &before);
+        self.a.assert_no_drops_since(what, &before);
     }
 }
 
@@ -80,13 +80,13 @@ fn linux(over_v6: bool) {
     if !privileged() {
         return;
     }
-    let mixed = Mixed::new(Way::over(over_v6), |b, port| {
-        linux_vtep::joined(b, over_v6, port);
+    let mixed = Mixed::new(Tunnel::over(over_v6), |b, port| {
+        linux_vtep::set_up(b, over_v6, port);
         None
     });
-    mixed.converse("offloads on");
+    mixed.exchange_traffic("offloads on");
     mixed.without_offloads();
-    mixed.converse("offloads off");
+    mixed.exchange_traffic("offloads off");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn works_with_linux_vxlan_over_ipv6() {
     linux(true);
 }
 
-fn open_vswitch(way: Way) {
+fn open_vswitch(way: Tunnel) {
     if !privileged() {
         return;
     }
@@ -107,32 +107,32 @@ fn open_vswitch(way: Way) {
         // Do this first: a link change can flush the tunnel neighbours of Open vSwitch, which then drops packets.
         b.offload(port, &OFF);
         b.offload(UNDERLAY, &OFF);
-        Some(OpenVSwitch::joined(b, way, port))
+        Some(OpenVSwitch::set_up(b, way, port))
     });
     // Open vSwitch reads raw packets, so senders must not leave their checksums to offload.
-    mixed.far.offload(INTERFACE, &WHOLE);
-    mixed.a.namespace.offload(UNDERLAY, &WHOLE);
-    mixed.converse("our offloads on");
+    mixed.far.offload(INTERFACE, &NO_TX_OFFLOADS);
+    mixed.a.namespace.offload(UNDERLAY, &NO_TX_OFFLOADS);
+    mixed.exchange_traffic("our offloads on");
     mixed.without_offloads();
-    mixed.converse("offloads off");
+    mixed.exchange_traffic("offloads off");
 }
 
 #[test]
 fn works_with_open_vswitch_vxlan_over_ipv4() {
-    open_vswitch(Way::over(false));
+    open_vswitch(Tunnel::over(false));
 }
 
 #[test]
 fn works_with_open_vswitch_vxlan_over_ipv6() {
-    open_vswitch(Way::over(true));
+    open_vswitch(Tunnel::over(true));
 }
 
 #[test]
 fn works_with_open_vswitch_geneve_over_ipv4() {
-    open_vswitch(Way::over(false).geneve());
+    open_vswitch(Tunnel::over(false).geneve());
 }
 
 #[test]
 fn works_with_open_vswitch_geneve_over_ipv6() {
-    open_vswitch(Way::over(true).geneve());
+    open_vswitch(Tunnel::over(true).geneve());
 }

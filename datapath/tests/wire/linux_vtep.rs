@@ -3,16 +3,16 @@
 use crate::identity::VNI;
 use crate::namespace::Namespace;
 use crate::topology::ONE;
-use crate::underlay::{A, B, UNDERLAY, address_text, addressed};
+use crate::underlay::{A, B, UNDERLAY, address_text, configure_underlay};
 
 const PORT: &str = "4789";
 
 /// Configures host B as a Linux VTEP. `port` is its workload's interface.
-pub(crate) fn joined(b: &Namespace, over_v6: bool, port: &str) {
-    addressed(b, B, UNDERLAY);
+pub(crate) fn set_up(b: &Namespace, over_v6: bool, port: &str) {
+    configure_underlay(b, B, UNDERLAY);
     // The interfaces below only bridge frames, so they need no IPv6.
-    b.set("net/ipv6/conf/default/disable_ipv6", "1");
-    b.set(&format!("net/ipv6/conf/{port}/disable_ipv6"), "1");
+    b.sysctl("net/ipv6/conf/default/disable_ipv6", "1");
+    b.sysctl(&format!("net/ipv6/conf/{port}/disable_ipv6"), "1");
     let (vni, local, remote) = (VNI.to_string(), address_text(B, over_v6), address_text(A, over_v6));
     b.ip(&["link", "add", "bridge0", "type", "bridge"]);
     b.ip(&["link", "set", "bridge0", "type", "bridge", "mcast_snooping", "0"]);

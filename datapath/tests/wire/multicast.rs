@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::identity::Identity;
 use crate::namespace::{DEADLINE, Namespace, privileged};
-use crate::topology::{FAR, ONE, TWO, Wire};
-use crate::underlay::Way;
+use crate::topology::{FAR, ONE, TWO, Topology};
+use crate::underlay::Tunnel;
 use crate::workload::INTERFACE;
 
 const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
@@ -69,11 +69,11 @@ fn gets_nothing(what: &str, socket: &UdpSocket) {
     assert!(socket.recv(&mut buffer).is_err(), "{what}: {buffer:?}");
 }
 
-fn to_groups(way: Way) {
+fn to_groups(way: Tunnel) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
+    let mut wire = Topology::new(way);
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for workload in [&one, &two, &far] {
         // There is no default route that would cover multicast.
@@ -100,15 +100,15 @@ fn to_groups(way: Way) {
             }
         }
     }
-    wire.dropped_nothing("groups");
+    wire.assert_no_drops("groups");
 }
 
 #[test]
 fn members_get_one_copy_over_vxlan() {
-    to_groups(Way::over(false));
+    to_groups(Tunnel::over(false));
 }
 
 #[test]
 fn members_get_one_copy_over_geneve_ipv6() {
-    to_groups(Way::over(true).geneve());
+    to_groups(Tunnel::over(true).geneve());
 }

@@ -25,7 +25,7 @@ impl Namespace {
         let namespace = Self { name };
         // The addresses are unique, and duplicate address detection would take seconds.
         for which in ["all", "default"] {
-            namespace.set(&format!("net/ipv6/conf/{which}/accept_dad"), "0");
+            namespace.sysctl(&format!("net/ipv6/conf/{which}/accept_dad"), "0");
         }
         namespace.ip(&["link", "set", "lo", "up"]);
         namespace
@@ -49,7 +49,7 @@ impl Namespace {
     }
 
     /// Sets a sysctl in the namespace, by its path below `/proc/sys`.
-    pub(crate) fn set(&self, parameter: &str, value: &str) {
+    pub(crate) fn sysctl(&self, parameter: &str, value: &str) {
         self.run(|| {
             std::fs::write(format!("/proc/sys/{parameter}"), value)
                 .unwrap_or_else(|error| panic!("{parameter}: {error}"));
@@ -59,7 +59,7 @@ impl Namespace {
     /// Waits until an interface that was set up can transmit: the kernel handles carrier changes asynchronously and
     /// drops packets until then. A tap whose carrier never changed stays in state UNKNOWN. A veth (`name@peer`) must
     /// reach UP.
-    pub(crate) fn ready(&self, interface: &str) {
+    pub(crate) fn wait_until_up(&self, interface: &str) {
         eventually(&format!("{interface} is ready"), || {
             let shown = self.must("ip", &["-o", "link", "show", "dev", interface]);
             shown.contains("state UP") || shown.contains("state UNKNOWN") && !shown.contains('@')

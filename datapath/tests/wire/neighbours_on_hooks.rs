@@ -6,9 +6,9 @@ use std::net::UdpSocket;
 use crate::counter::{Counter, Place};
 use crate::kernel_is_at_least;
 use crate::namespace::{eventually, privileged};
-use crate::topology::{FAR, ONE, Wire};
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{echo_sizes, streams_bytes};
-use crate::underlay::{A, UNDERLAY, Way, address_text};
+use crate::underlay::{A, Tunnel, UNDERLAY, address_text};
 use crate::workload::host_side;
 
 /// The allowance for the kernel's background packets.
@@ -26,7 +26,7 @@ fn places() -> (Place, Vec<Place>) {
 }
 
 /// Sends non-tunnel datagrams from host B to a closed port on host A.
-fn others(wire: &Wire, v6: bool) {
+fn send_non_tunnel_packets(wire: &Topology, v6: bool) {
     wire.b.namespace.run(|| {
         let any = if v6 { "[::]:0" } else { "0.0.0.0:0" };
         let socket = UdpSocket::bind(any).expect("bind");
@@ -44,7 +44,7 @@ fn third_party_programs_coexist_on_underlay() {
         return;
     }
     for v6 in [false, true] {
-        let mut wire = Wire::new(Way::over(v6));
+        let mut wire = Topology::new(Tunnel::over(v6));
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         let (before, behind) = places();
         let before = Counter::attached(&wire.a.namespace, UNDERLAY, before);
@@ -52,7 +52,7 @@ fn third_party_programs_coexist_on_underlay() {
             .into_iter()
             .map(|place| Counter::attached(&wire.a.namespace, UNDERLAY, place))
             .collect();
-        others(&wire, v6);
+        send_non_tunnel_packets(&wire, v6);
         eventually("all counters see the non-tunnel packets", || {
             before.count() >= PACKETS && behind.iter().all(|counter| counter.count() >= PACKETS)
         });
@@ -73,7 +73,7 @@ fn third_party_programs_coexist_on_underlay() {
                 count - seen
             );
         }
-        wire.dropped_nothing("among others");
+        wire.assert_no_drops("among others");
     }
 }
 
@@ -82,7 +82,7 @@ fn third_party_programs_coexist_on_workload_interface() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     let (before, behind) = places();
     let before = Counter::attached(&wire.a.namespace, &host_side(ONE), before);
@@ -104,5 +104,5 @@ fn third_party_programs_coexist_on_workload_interface() {
             "a workload's packets must not reach a later program"
         );
     }
-    wire.dropped_nothing("among others");
+    wire.assert_no_drops("among others");
 }

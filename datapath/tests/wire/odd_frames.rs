@@ -10,16 +10,16 @@ use crate::identity::Identity;
 use crate::namespace::{Namespace, privileged};
 use crate::nested::{INSIDE, nest};
 use crate::tap::Tap;
-use crate::topology::{FAR, ONE, TWO, Wire};
+use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::echoes;
-use crate::underlay::Way;
+use crate::underlay::Tunnel;
 use crate::workload::INTERFACE;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout per attempt.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 5;
-const OVER_IPV4: Way = Way::over(false);
+const OVER_IPV4: Tunnel = Tunnel::over(false);
 const PAYLOAD: [u8; 200] = [7; 200];
 const PORT: u16 = 9000;
 
@@ -35,62 +35,62 @@ fn udp(from: Identity, to: Identity, v6: bool) -> Vec<u8> {
     frame
 }
 
-fn who_has(asker: Identity, target: Identity) -> Vec<u8> {
+fn arp_request(requester: Identity, target: Identity) -> Vec<u8> {
     let packet = ArpPacket::new(
         ArpHardwareId::ETHERNET,
         EtherType::IPV4,
         ArpOperation::REQUEST,
-        &asker.mac(),
-        &asker.v4(),
+        &requester.mac(),
+        &requester.v4(),
         &[0; 6],
         &target.v4(),
     );
-    let builder = PacketBuilder::ethernet2(asker.mac(), [0xff; 6]).arp(packet.expect("lengths match"));
+    let builder = PacketBuilder::ethernet2(requester.mac(), [0xff; 6]).arp(packet.expect("lengths match"));
     let mut frame = Vec::new();
     builder.write(&mut frame).expect("write to a Vec");
     frame
 }
 
 /// Sends non-linear frames from `ONE`, a tap, and asserts that the workload `to` receives each.
-fn arrives(wire: &Wire, tap: &mut Tap, to: Identity, workload: &Namespace) {
+fn arrives(wire: &Topology, tap: &mut Tap, to: Identity, workload: &Namespace) {
     for v6 in [false, true] {
         let socket = workload.run(|| {
             let address = if v6 { IpAddr::from(to.v6()) } else { to.v4().into() };
             UdpSocket::bind((address, PORT)).expect("bind")
         });
-        socket.set_read_timeout(Some(PATIENCE)).expect("nonzero timeout");
+        socket.set_read_timeout(Some(ATTEMPT_TIMEOUT)).expect("nonzero timeout");
         let frame = udp(ONE, to, v6);
         let cuts: [&[usize]; 8] = [&[], &[14], &[34], &[50], &[54], &[64], &[128], &[14, 20, 34, 42, 60]];
         for cuts in cuts {
-            let said = format!("IPv6: {v6}, cut at {cuts:?}");
-            let arrived = (0..ATTEMPTS).any(|_| passes(wire, tap, &frame, cuts, &socket, &said));
-            assert!(arrived, "{said}: {ATTEMPTS} frames did not arrive");
+            let label = format!("IPv6: {v6}, cut at {cuts:?}");
+            let arrived = (0..ATTEMPTS).any(|_| passes(wire, tap, &frame, cuts, &socket, &label));
+            assert!(arrived, "{label}: {ATTEMPTS} frames did not arrive");
         }
     }
 }
 
 /// Returns whether a frame arrives. The kernel may silently lose one when memory is short, but an eBPF drop fails the
 /// test.
-fn passes(wire: &Wire, tap: &mut Tap, frame: &[u8], cuts: &[usize], socket: &UdpSocket, said: &str) -> bool {
+fn passes(wire: &Topology, tap: &mut Tap, frame: &[u8], cuts: &[usize], socket: &UdpSocket, label: &str) -> bool {
     let before = dropped(wire);
     tap.send(frame, cuts)
-        .unwrap_or_else(|error| panic!("{said}: cannot write to the tap: {error}"));
+        .unwrap_or_else(|error| panic!("{label}: cannot write to the tap: {error}"));
     let mut buffer = [0; 2048];
     match socket.recv(&mut buffer) {
         Ok(length) => {
-            assert_eq!(buffer[..length], PAYLOAD, "{said}");
+            assert_eq!(buffer[..length], PAYLOAD, "{label}");
             true
         }
         Err(error) => {
-            assert_eq!(dropped(wire), before, "{said}: {error}");
-            println!("{said}: the kernel lost it: {error}");
+            assert_eq!(dropped(wire), before, "{label}: {error}");
+            println!("{label}: the kernel lost it: {error}");
             false
         }
     }
 }
 
 /// Packets dropped by both hosts, excluding the network stacks' background traffic.
-fn dropped(wire: &Wire) -> u64 {
+fn dropped(wire: &Topology) -> u64 {
     [&wire.a, &wire.b]
         .iter()
         .flat_map(|host| host.drops())
@@ -99,18 +99,18 @@ fn dropped(wire: &Wire) -> u64 {
         .sum()
 }
 
-fn pieces(in_pieces: bool) {
+fn check_tap_frames(in_pieces: bool) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(OVER_IPV4);
+    let mut wire = Topology::new(OVER_IPV4);
     let mut tap = wire.a.namespace.run(|| Tap::open("tap0", in_pieces));
     wire.a.port(ONE, "tap0", 0);
     let (two, far) = (wire.a.workload(TWO), wire.b.workload(FAR));
     arrives(&wire, &mut tap, TWO, &two);
     arrives(&wire, &mut tap, FAR, &far);
 
-    tap.send(&who_has(ONE, FAR), &[14]).expect("write to the tap");
+    tap.send(&arp_request(ONE, FAR), &[14]).expect("write to the tap");
     let answer = tap
         .receive(DEADLINE, |frame| frame[12..14] == [8, 6])
         .expect("ARP is answered");
@@ -125,16 +125,16 @@ fn pieces(in_pieces: bool) {
 
 #[test]
 fn linear_tap_frames_are_forwarded() {
-    pieces(false);
+    check_tap_frames(false);
 }
 
 #[test]
 fn non_linear_tap_frames_are_forwarded() {
-    pieces(true);
+    check_tap_frames(true);
 }
 
 /// One frame of each kind that is flooded.
-fn for_many() -> [(&'static str, Vec<u8>); 5] {
+fn flooded_frames() -> [(&'static str, Vec<u8>); 5] {
     let to = |mac, ip: IpAddr| {
         let link = PacketBuilder::ethernet2(ONE.mac(), mac);
         let ip = match ip {
@@ -145,7 +145,7 @@ fn for_many() -> [(&'static str, Vec<u8>); 5] {
         ip.udp(PORT, PORT).write(&mut frame, &PAYLOAD).expect("write to a Vec");
         frame
     };
-    let nobody = Identity::new(777);
+    let unknown = Identity::new(777);
     let strange = [&[0xff; 6][..], &ONE.mac(), &[0x88, 0xb5], &PAYLOAD].concat();
     [
         ("broadcast", to([0xff; 6], [255; 4].into())),
@@ -154,22 +154,22 @@ fn for_many() -> [(&'static str, Vec<u8>); 5] {
             "IPv6 multicast",
             to([0x33, 0x33, 0, 0, 0x12, 0x34], "ff15::1234".parse().expect("a group")),
         ),
-        ("unknown unicast", to(nobody.mac(), nobody.v4().into())),
+        ("unknown unicast", to(unknown.mac(), unknown.v4().into())),
         ("not IP", strange),
     ]
 }
 
 /// Returns whether both receivers got the frame unchanged. The kernel may lose one, as in `passes`.
-fn copied(wire: &Wire, tap: &mut Tap, frame: &[u8], cuts: &[usize], receivers: [&Capture; 2], said: &str) -> bool {
+fn copied(wire: &Topology, tap: &mut Tap, frame: &[u8], cuts: &[usize], receivers: [&Capture; 2], label: &str) -> bool {
     let before = dropped(wire);
     tap.send(frame, cuts)
-        .unwrap_or_else(|error| panic!("{said}: cannot write to the tap: {error}"));
-    let got = receivers.map(|receiver| receiver.next(PATIENCE, |came| came.get(..12) == Some(&frame[..12])));
+        .unwrap_or_else(|error| panic!("{label}: cannot write to the tap: {error}"));
+    let got = receivers.map(|receiver| receiver.next(ATTEMPT_TIMEOUT, |came| came.get(..12) == Some(&frame[..12])));
     for came in got.iter().flatten() {
-        assert!(came == frame, "{said}: received {came:02x?}");
+        assert!(came == frame, "{label}: received {came:02x?}");
     }
     let arrived = got.iter().all(Option::is_some);
-    assert!(arrived || dropped(wire) == before, "{said}: {got:02x?}");
+    assert!(arrived || dropped(wire) == before, "{label}: {got:02x?}");
     arrived
 }
 
@@ -179,24 +179,24 @@ fn non_linear_tap_frames_are_flooded() {
     if !privileged() {
         return;
     }
-    for way in [Way::over(false), Way::over(true)] {
-        let mut wire = Wire::new(way);
+    for way in [Tunnel::over(false), Tunnel::over(true)] {
+        let mut wire = Topology::new(way);
         let mut tap = wire.a.namespace.run(|| Tap::open("tap0", true));
         // GRO would pull the headers into the linear part.
         wire.a.namespace.offload("tap0", &["gro", "off"]);
         wire.a.port(ONE, "tap0", 0);
         let workloads = [wire.a.workload(TWO), wire.b.workload(FAR)];
-        wire.a.floods(0);
-        wire.b.floods(0);
+        wire.a.enable_flooding(0);
+        wire.b.enable_flooding(0);
         let receivers = workloads
             .each_ref()
             .map(|workload| workload.run(|| Capture::start(INTERFACE).expect("open a packet socket")));
-        for (what, frame) in for_many() {
+        for (what, frame) in flooded_frames() {
             for cut in [14, 50, 64, 128] {
-                let said = format!("{way:?}: {what}, cut at {cut}");
+                let label = format!("{way:?}: {what}, cut at {cut}");
                 let mut attempts = 0..ATTEMPTS;
-                let arrived = attempts.any(|_| copied(&wire, &mut tap, &frame, &[cut], receivers.each_ref(), &said));
-                assert!(arrived, "{said}: {ATTEMPTS} frames did not arrive everywhere");
+                let arrived = attempts.any(|_| copied(&wire, &mut tap, &frame, &[cut], receivers.each_ref(), &label));
+                assert!(arrived, "{label}: {ATTEMPTS} frames did not arrive everywhere");
             }
         }
     }
@@ -207,7 +207,7 @@ fn truncated_frames_are_dropped() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(OVER_IPV4);
+    let mut wire = Topology::new(OVER_IPV4);
     let mut tap = wire.a.namespace.run(|| Tap::open("tap0", false));
     wire.a.port(ONE, "tap0", 0);
     let _two = wire.a.workload(TWO);
@@ -215,7 +215,7 @@ fn truncated_frames_are_dropped() {
         udp(ONE, TWO, false),
         udp(ONE, TWO, true),
         udp(ONE, FAR, false),
-        who_has(ONE, TWO),
+        arp_request(ONE, TWO),
     ] {
         for length in 14..frame.len() {
             let before = wire.a.dropped(ONE, "truncated");
@@ -232,8 +232,8 @@ fn nested_tunnels_are_forwarded() {
     if !privileged() {
         return;
     }
-    for way in [Way::over(false), Way::over(true)] {
-        let mut wire = Wire::new(way);
+    for way in [Tunnel::over(false), Tunnel::over(true)] {
+        let mut wire = Topology::new(way);
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         nest((&one, ONE.v4().into()), (&far, FAR.v4().into()), 1300);
         for size in [1, 1000, 4000] {

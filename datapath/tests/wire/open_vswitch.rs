@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::identity::VNI;
 use crate::namespace::{Namespace, eventually, must};
-use crate::underlay::{A, B, UNDERLAY, Way, address_text, addressed, mac_text};
+use crate::underlay::{A, B, Tunnel, UNDERLAY, address_text, configure_underlay, mac_text};
 
 const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
 
@@ -20,8 +20,8 @@ pub(crate) struct OpenVSwitch {
 
 impl OpenVSwitch {
     /// Configures host B as an Open vSwitch VTEP. `port` is its workload's interface.
-    pub(crate) fn joined(b: &Namespace, way: Way, port: &str) -> Self {
-        let switch = Self::started(b);
+    pub(crate) fn set_up(b: &Namespace, way: Tunnel, port: &str) -> Self {
+        let switch = Self::start(b);
         // The underlay interface is in a separate bridge, whose internal port has the host's tunnel addresses.
         let outer = format!(
             "bridge outer datapath_type=netdev other-config:hwaddr=\"{}\"",
@@ -29,7 +29,7 @@ impl OpenVSwitch {
         );
         switch.configure(&["add-br", "outer", "--", "set"], &outer);
         switch.configure(&["add-port", "outer", UNDERLAY], "");
-        addressed(b, B, "outer");
+        configure_underlay(b, B, "outer");
         b.ip(&["link", "set", UNDERLAY, "up"]);
 
         switch.configure(&["add-br", "inner", "--", "set"], "bridge inner datapath_type=netdev");
@@ -49,7 +49,7 @@ impl OpenVSwitch {
         switch
     }
 
-    fn started(b: &Namespace) -> Self {
+    fn start(b: &Namespace) -> Self {
         let folder = std::env::temp_dir().join(format!("{}-ovs", b.name));
         std::fs::create_dir_all(&folder).expect("a folder can be made");
         let mut switch = Self {

@@ -12,8 +12,8 @@ use nix::sys::socket::{
 };
 
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
-use crate::topology::{FAR, ONE, TWO, Wire};
-use crate::underlay::Way;
+use crate::topology::{FAR, ONE, TWO, Topology};
+use crate::underlay::Tunnel;
 use crate::workload::INTERFACE;
 
 const SCTP: u16 = 132;
@@ -104,7 +104,7 @@ fn policy_filters_sctp_by_port() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     for host in [&mut wire.a, &mut wire.b] {
         host.rules(&[allows_port(OPEN)]);
     }
@@ -143,7 +143,7 @@ fn vlan_tagged_frames_are_dropped() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for (workload, address) in [(&one, "10.9.0.1/24"), (&two, "10.9.0.2/24"), (&far, "10.9.0.9/24")] {
         workload.ip(&[

@@ -18,11 +18,11 @@ pub(crate) struct Faults {
 /// How many frames overtake a late one.
 const OVERTAKEN_BY: usize = 4;
 /// A delayed frame is released after this long without another frame.
-const PATIENCE: Duration = Duration::from_millis(5);
+const MAX_DELAY: Duration = Duration::from_millis(5);
 
 /// Counters of relayed, dropped and delayed frames.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct RelayStats {
     pub(crate) carried: AtomicU64,
     pub(crate) lost: AtomicU64,
     pub(crate) late: AtomicU64,
@@ -33,7 +33,7 @@ pub(crate) fn while_relayed<T>(
     namespace: &Namespace,
     interfaces: [&str; 2],
     faults: Faults,
-    done: &Done,
+    done: &RelayStats,
     work: impl FnOnce() -> T,
 ) -> T {
     let ends = || interfaces.map(|name| namespace.run(|| Capture::start(name).expect("open a packet socket")));
@@ -42,32 +42,32 @@ pub(crate) fn while_relayed<T>(
     thread::scope(|scope| {
         scope.spawn(|| carry(&from_left, &right, faults, 1, done, &over));
         scope.spawn(|| carry(&from_right, &left, faults, 2, done, &over));
-        let _ends = Ends(&over);
+        let _ends = StopOnDrop(&over);
         work()
     })
 }
 
 /// Stops the relay on drop, including during a panic.
-struct Ends<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn carry(from: &Capture, to: &Capture, faults: Faults, seed: u64, done: &Done, over: &AtomicBool) {
-    let mut dice = seed;
+fn carry(from: &Capture, to: &Capture, faults: Faults, seed: u64, done: &RelayStats, over: &AtomicBool) {
+    let mut rng_state = seed;
     let mut late: Option<(Vec<u8>, usize)> = None;
     // Ignore send errors: a full queue drops the frame, as in a switch.
     let send = |frame: &[u8]| drop(to.send(frame));
     while !over.load(Ordering::Relaxed) {
-        let Some(frame) = from.next(PATIENCE, |_| true) else {
+        let Some(frame) = from.next(MAX_DELAY, |_| true) else {
             late.take().iter().for_each(|(frame, _)| send(frame));
             continue;
         };
         done.carried.fetch_add(1, Ordering::Relaxed);
-        let roll = rolled(&mut dice);
+        let roll = next_random(&mut rng_state);
         if roll < faults.lost {
             done.lost.fetch_add(1, Ordering::Relaxed);
             continue;
@@ -92,7 +92,7 @@ fn carry(from: &Capture, to: &Capture, faults: Faults, seed: u64, done: &Done, o
 }
 
 /// A pseudo-random number below 1000 (xorshift).
-fn rolled(state: &mut u64) -> u64 {
+fn next_random(state: &mut u64) -> u64 {
     *state ^= *state << 13;
     *state ^= *state >> 7;
     *state ^= *state << 17;

@@ -11,35 +11,35 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, 
 use crate::identity::Identity;
 use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::nested::{INSIDE, nest};
-use crate::tables::gateway;
-use crate::topology::{ONE, Wire};
+use crate::tables::router_identity;
+use crate::topology::{ONE, Topology};
 use crate::traffic::{echo_sizes, streams};
-use crate::underlay::{A, B, Way};
+use crate::underlay::{A, B, Tunnel};
 use crate::workload::{INTERFACE, MTU, host_side};
 
 /// The workload behind the router, at host B.
-const BEHIND: Identity = Identity::routed(9);
+const BEHIND_ROUTER: Identity = Identity::routed(9);
 /// The MTU of the network behind the router.
-const NARROW: usize = 1300;
+const SMALL_MTU: usize = 1300;
 
 /// Two hosts, a workload on each, in networks that a router joins.
 pub(crate) struct Routed {
-    pub(crate) wire: Wire,
+    pub(crate) wire: Topology,
     pub(crate) one: Namespace,
     pub(crate) far: Namespace,
 }
 
 impl Routed {
-    pub(crate) fn new(way: Way, mtu: usize) -> Self {
-        let mut wire = Wire::new(way);
+    pub(crate) fn new(way: Tunnel, mtu: usize) -> Self {
+        let mut wire = Topology::new(way);
         let mtu = u32::try_from(mtu).expect("small");
         wire.a.router(mtu);
         wire.b.router(mtu);
-        wire.a.remote(BEHIND, B);
+        wire.a.remote(BEHIND_ROUTER, B);
         wire.b.remote(ONE, A);
-        let (one, far) = (wire.a.workload(ONE), wire.b.workload(BEHIND));
+        let (one, far) = (wire.a.workload(ONE), wire.b.workload(BEHIND_ROUTER));
         for (workload, network) in [(&one, 0), (&far, 1)] {
-            for address in gateway(network).addresses() {
+            for address in router_identity(network).addresses() {
                 let family = if address.is_ipv4() { "-4" } else { "-6" };
                 let via = address.to_string();
                 workload.ip(&[family, "route", "add", "default", "via", &via, "dev", INTERFACE]);
@@ -49,7 +49,7 @@ impl Routed {
     }
 
     pub(crate) fn far_identity(&self) -> Identity {
-        BEHIND
+        BEHIND_ROUTER
     }
 }
 
@@ -109,7 +109,7 @@ fn discovers(from: &Namespace, to: IpAddr, large: usize, mtu: usize) {
 
 /// Whether the host side of a workload's link completes offloaded checksums. If not, they stay partial, which the
 /// receiving stack on the same machine accepts.
-const FINISHED: [bool; 2] = [false, true];
+const COMPLETE_CHECKSUMS: [bool; 2] = [false, true];
 
 fn finish_checksums(wire: &Routed, finish: bool) {
     let switch = if finish { "off" } else { "on" };
@@ -121,17 +121,20 @@ fn path_mtu_is_discovered_through_the_router() {
     if !privileged() {
         return;
     }
-    for (way, finished) in [Way::over(false), Way::over(true).geneve()].into_iter().zip(FINISHED) {
-        let wire = Routed::new(way, NARROW);
+    for (way, finished) in [Tunnel::over(false), Tunnel::over(true).geneve()]
+        .into_iter()
+        .zip(COMPLETE_CHECKSUMS)
+    {
+        let wire = Routed::new(way, SMALL_MTU);
         finish_checksums(&wire, finished);
-        for address in BEHIND.addresses() {
-            discovers(&wire.one, address, MTU as usize, NARROW);
+        for address in BEHIND_ROUTER.addresses() {
+            discovers(&wire.one, address, MTU as usize, SMALL_MTU);
             let headers = if address.is_ipv4() { 28 } else { 48 };
             echo_sizes(
                 &wire.one,
                 &wire.far,
                 address,
-                [NARROW - headers, NARROW - headers + 1, 5000],
+                [SMALL_MTU - headers, SMALL_MTU - headers + 1, 5000],
             );
             streams(&wire.one, &wire.far, address);
         }
@@ -147,14 +150,14 @@ fn path_mtu_is_discovered_in_nested_tunnel() {
     if !privileged() {
         return;
     }
-    for (here, there) in ONE.addresses().into_iter().zip(BEHIND.addresses()) {
+    for (here, there) in ONE.addresses().into_iter().zip(BEHIND_ROUTER.addresses()) {
         let headers = if here.is_ipv4() { 50 } else { 70 };
-        let (large, fits) = (MTU as usize - headers, NARROW - headers);
+        let (large, fits) = (MTU as usize - headers, SMALL_MTU - headers);
         for (stream_first, finished) in [(false, false), (false, true), (true, false)] {
             println!("{here}, a stream first: {stream_first}, checksums finished: {finished}");
-            let mut wire = Routed::new(Way::over(false), NARROW);
+            let mut wire = Routed::new(Tunnel::over(false), SMALL_MTU);
             // GSO packets need the tunnel device.
-            wire.wire.a.device();
+            wire.wire.a.add_tunnel_device();
             finish_checksums(&wire, finished);
             nest((&wire.one, here), (&wire.far, there), large);
             if stream_first {
@@ -184,10 +187,14 @@ fn icmp_errors_for_short_packets_reach_nested_tunnel() {
     if !privileged() {
         return;
     }
-    for finished in FINISHED {
-        let wire = Routed::new(Way::over(false), NARROW);
+    for finished in COMPLETE_CHECKSUMS {
+        let wire = Routed::new(Tunnel::over(false), SMALL_MTU);
         finish_checksums(&wire, finished);
-        nest((&wire.one, ONE.v4().into()), (&wire.far, BEHIND.v4().into()), 1000);
+        nest(
+            (&wire.one, ONE.v4().into()),
+            (&wire.far, BEHIND_ROUTER.v4().into()),
+            1000,
+        );
         // Only TCP enters the tunnel, whose MTU is too small for IPv6. With TTL 1, every packet expires at the router.
         let [_, there] = INSIDE.map(|address| address.to_string());
         let neighbour = [
@@ -200,8 +207,8 @@ fn icmp_errors_for_short_packets_reach_nested_tunnel() {
             "inside0",
         ];
         wire.one.ip(&neighbour);
-        let heard = || received(&wire.one, "InTimeExcds") + received(&wire.one, "InCsumErrors");
-        let before = heard();
+        let error_count = || received(&wire.one, "InTimeExcds") + received(&wire.one, "InCsumErrors");
+        let before = error_count();
         wire.one.ip(&["link", "set", "inside0", "type", "vxlan", "ttl", "1"]);
         let to = SocketAddr::new(INSIDE[1].into(), 9);
         eventually("the router's ICMP error arrives", || {
@@ -209,7 +216,7 @@ fn icmp_errors_for_short_packets_reach_nested_tunnel() {
                 .one
                 .run(|| TcpStream::connect_timeout(&to, Duration::from_millis(100)));
             assert!(connected.is_err());
-            heard() > before
+            error_count() > before
         });
         assert_eq!(received(&wire.one, "InCsumErrors"), 0, "checksums finished: {finished}");
     }
@@ -227,12 +234,12 @@ fn hop(from: &Namespace, to: SocketAddr, hops: i32) -> (IpAddr, u8) {
     }
     socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     socket.send(b"anybody there?").expect("send");
-    let mut told = None;
+    let mut error = None;
     eventually("an ICMP error arrives", || {
-        told = error_of(&socket);
-        told.is_some()
+        error = error_of(&socket);
+        error.is_some()
     });
-    told.expect("an ICMP error")
+    error.expect("an ICMP error")
 }
 
 /// Reads an ICMP error's source address and type from the socket's error queue.
@@ -263,10 +270,14 @@ fn traceroute_shows_router_and_destination() {
     if !privileged() {
         return;
     }
-    let wire = Routed::new(Way::over(false), NARROW);
-    for finished in FINISHED {
+    let wire = Routed::new(Tunnel::over(false), SMALL_MTU);
+    for finished in COMPLETE_CHECKSUMS {
         finish_checksums(&wire, finished);
-        for (router, far) in gateway(0).addresses().into_iter().zip(BEHIND.addresses()) {
+        for (router, far) in router_identity(0)
+            .addresses()
+            .into_iter()
+            .zip(BEHIND_ROUTER.addresses())
+        {
             let (exceeded, unreachable) = if far.is_ipv4() { (11, 3) } else { (3, 1) };
             for port in 33434..33437 {
                 let to = SocketAddr::new(far, port);
@@ -275,7 +286,7 @@ fn traceroute_shows_router_and_destination() {
             }
         }
     }
-    let back = gateway(1).addresses().into_iter().zip(ONE.addresses());
+    let back = router_identity(1).addresses().into_iter().zip(ONE.addresses());
     for (router, one) in back {
         let exceeded = if one.is_ipv4() { 11 } else { 3 };
         assert_eq!(hop(&wire.far, SocketAddr::new(one, 33434), 1), (router, exceeded));

@@ -9,16 +9,16 @@ use crate::capture::Capture;
 use crate::identity::Identity;
 use crate::namespace::privileged;
 use crate::tap::Tap;
-use crate::topology::{FAR, ONE, Wire};
+use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::exchange;
-use crate::underlay::{A, B, UNDERLAY, Way};
+use crate::underlay::{A, B, Tunnel, UNDERLAY};
 
 const ENDPOINTS: u16 = 10_000;
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The offset of the inner frame in VXLAN over IPv4.
 const INNER: usize = 50;
 
-fn who_has(target: Identity) -> Vec<u8> {
+fn arp_request(target: Identity) -> Vec<u8> {
     let packet = ArpPacket::new(
         ArpHardwareId::ETHERNET,
         EtherType::IPV4,
@@ -73,7 +73,7 @@ fn ten_thousand_endpoints_are_resolved_and_reached() {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(Way::over(false));
+    let mut wire = Topology::new(Tunnel::over(false));
     let mut tap = wire.a.namespace.run(|| Tap::open("tap0", false));
     wire.a.port(ONE, "tap0", 0);
     for identity in others() {
@@ -81,7 +81,7 @@ fn ten_thousand_endpoints_are_resolved_and_reached() {
         wire.b.remote(identity, A);
     }
     for identity in others() {
-        tap.send(&who_has(identity), &[]).expect("write to the tap");
+        tap.send(&arp_request(identity), &[]).expect("write to the tap");
         let answer = tap.receive(DEADLINE, |frame| frame[12..14] == [8, 6]);
         let answer = answer.unwrap_or_else(|| panic!("no ARP reply for {:?}", identity.v4()));
         assert_eq!(

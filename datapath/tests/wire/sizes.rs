@@ -6,24 +6,24 @@ use std::os::fd::AsRawFd as _;
 use nix::libc;
 
 use crate::namespace::{DEADLINE, Namespace, privileged};
-use crate::topology::{FAR, ONE, TWO, Wire};
+use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::echo_sizes;
-use crate::underlay::{UNDERLAY, Way};
+use crate::underlay::{Tunnel, UNDERLAY};
 use crate::workload::{INTERFACE, MTU};
 
 const OFF: [&str; 10] = ["tx", "off", "rx", "off", "tso", "off", "gso", "off", "gro", "off"];
 /// The kernel's limit on segments per `UDP_SEGMENT` call.
-const MOST: usize = 64;
+const MAX_SEGMENTS: usize = 64;
 
 fn headers(address: IpAddr) -> usize {
     if address.is_ipv4() { 28 } else { 48 }
 }
 
-fn every_size(way: Way) {
+fn every_size(way: Tunnel) {
     if !privileged() {
         return;
     }
-    let mut wire = Wire::new(way);
+    let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     for offloads in [true, false] {
         if !offloads {
@@ -42,18 +42,18 @@ fn every_size(way: Way) {
                 (2 * most - 20..2 * most + 20).chain([9000, 30_000, 60_000]),
             );
         }
-        wire.dropped_nothing(if offloads { "offloads on" } else { "offloads off" });
+        wire.assert_no_drops(if offloads { "offloads on" } else { "offloads off" });
     }
 }
 
 #[test]
 fn all_datagram_sizes_pass_over_vxlan() {
-    every_size(Way::over(false));
+    every_size(Tunnel::over(false));
 }
 
 #[test]
 fn all_datagram_sizes_pass_over_geneve_ipv6() {
-    every_size(Way::over(true).geneve());
+    every_size(Tunnel::over(true).geneve());
 }
 
 /// Sends `count` datagrams of `size` bytes and a shorter final one in one call, and checks that each arrives
@@ -97,8 +97,8 @@ fn udp_gso_arrives_as_separate_datagrams() {
     if !privileged() {
         return;
     }
-    for way in [Way::over(false), Way::over(true), Way::over(true).geneve()] {
-        let mut wire = Wire::new(way);
+    for way in [Tunnel::over(false), Tunnel::over(true), Tunnel::over(true).geneve()] {
+        let mut wire = Topology::new(way);
         let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
         for (workload, identity) in [(&two, TWO), (&far, FAR)] {
             if identity == FAR {
@@ -109,10 +109,10 @@ fn udp_gso_arrives_as_separate_datagrams() {
             for address in identity.addresses() {
                 let most = MTU as usize - headers(address);
                 for size in [1, 100, most - 1, most] {
-                    segments(&one, workload, address, size, (MOST - 1).min(60_000 / size));
+                    segments(&one, workload, address, size, (MAX_SEGMENTS - 1).min(60_000 / size));
                 }
             }
         }
-        wire.dropped_nothing("UDP_SEGMENT");
+        wire.assert_no_drops("UDP_SEGMENT");
     }
 }

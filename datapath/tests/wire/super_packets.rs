@@ -14,10 +14,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::identity::Identity;
 use crate::namespace::{DEADLINE, Namespace, privileged};
-use crate::tap::made;
-use crate::topology::{FAR, ONE, TWO, Wire};
+use crate::tap::create_tap;
+use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::received;
-use crate::underlay::{UNDERLAY, Way};
+use crate::underlay::{Tunnel, UNDERLAY};
 use crate::workload::MTU;
 
 nix::ioctl_write_int_bad!(
@@ -27,20 +27,20 @@ nix::ioctl_write_int_bad!(
 );
 
 /// `TUN_F_CSUM`, `TUN_F_TSO4`, `TUN_F_TSO6`.
-const CAN: i32 = 1 | 2 | 4;
+const OFFLOADS: i32 = 1 | 2 | 4;
 /// The size of `struct virtio_net_hdr` (virtio 1.2 section 5.1.6), a tap's default header.
 const HEADER: usize = 10;
 const NEEDS_CHECKSUM: u8 = 1;
 const TCP4: u8 = 1;
 const TCP6: u8 = 4;
 /// The retransmission timeout.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 5;
 const ETHERNET: usize = 14;
 const TCP: usize = 20;
 
 /// A TCP packet read from the tap.
-struct Came {
+struct ReceivedPacket {
     /// The GSO segment size, or 0 for a non-GSO packet.
     segment: u16,
     sequence: u32,
@@ -56,7 +56,7 @@ struct Machine {
     to: Identity,
     v6: bool,
     /// The local port. `port` is the remote one.
-    own: u16,
+    local_port: u16,
     port: u16,
     sent: u32,
     /// The next expected sequence number.
@@ -69,13 +69,13 @@ impl Machine {
     }
 
     /// The maximum segment size.
-    fn most(&self) -> usize {
+    fn mss(&self) -> usize {
         MTU as usize - self.ip() - TCP
     }
 
     /// Sends one packet of any size, with checksum and segmentation offloaded.
     fn send(&mut self, flags: &str, payload: &[u8]) {
-        let mut tcp = TcpHeader::new(self.own, self.port, self.sent, 65_000);
+        let mut tcp = TcpHeader::new(self.local_port, self.port, self.sent, 65_000);
         tcp.syn = flags.contains('S');
         tcp.fin = flags.contains('F');
         tcp.psh = !payload.is_empty();
@@ -88,22 +88,22 @@ impl Machine {
             link.ipv4(ONE.v4(), self.to.v4(), 64)
         };
         if tcp.syn {
-            let most = TcpOptionElement::MaximumSegmentSize(u16::try_from(self.most()).expect("small"));
+            let most = TcpOptionElement::MaximumSegmentSize(u16::try_from(self.mss()).expect("small"));
             tcp.set_options(&[most]).expect("it fits");
         }
         let counted = u32::from(tcp.syn) + u32::from(tcp.fin);
         let mut frame = Vec::new();
         ip.tcp_header(tcp).write(&mut frame, payload).expect("write to a Vec");
         let start = ETHERNET + self.ip();
-        self.leave_checksum(&mut frame, start);
-        let large = payload.len() > self.most();
+        self.write_partial_checksum(&mut frame, start);
+        let large = payload.len() > self.mss();
         let kind = match (large, self.v6) {
             (false, _) => 0,
             (true, false) => TCP4,
             (true, true) => TCP6,
         };
         let mut packet = vec![NEEDS_CHECKSUM, kind];
-        for number in [start + TCP, if large { self.most() } else { 0 }, start, 16] {
+        for number in [start + TCP, if large { self.mss() } else { 0 }, start, 16] {
             packet.extend(u16::try_from(number).expect("small").to_ne_bytes());
         }
         packet.extend(frame);
@@ -113,7 +113,7 @@ impl Machine {
     }
 
     /// Writes the pseudo-header sum into the checksum field, as checksum offload requires.
-    fn leave_checksum(&self, frame: &mut [u8], start: usize) {
+    fn write_partial_checksum(&self, frame: &mut [u8], start: usize) {
         let addresses = if self.v6 {
             ETHERNET + 8..ETHERNET + 40
         } else {
@@ -130,12 +130,12 @@ impl Machine {
     }
 
     /// Sends one packet and retransmits it until it is acknowledged.
-    fn deliver(&mut self, flags: &str, payload: &[u8]) -> Came {
+    fn deliver(&mut self, flags: &str, payload: &[u8]) -> ReceivedPacket {
         let before = self.sent;
         for _ in 0..ATTEMPTS {
             self.sent = before;
             self.send(flags, payload);
-            while let Some(came) = self.receive(PATIENCE) {
+            while let Some(came) = self.receive(RETRANSMIT_TIMEOUT) {
                 if came.acknowledged == self.sent {
                     return came;
                 }
@@ -145,7 +145,7 @@ impl Machine {
     }
 
     /// The next packet of the connection, within a deadline.
-    fn receive(&mut self, deadline: Duration) -> Option<Came> {
+    fn receive(&mut self, deadline: Duration) -> Option<ReceivedPacket> {
         let timeout = PollTimeout::try_from(deadline).expect("timeout in range");
         let mut buffer = vec![0; 1 << 17];
         loop {
@@ -160,7 +160,7 @@ impl Machine {
         }
     }
 
-    fn read(&self, packet: &[u8]) -> Option<Came> {
+    fn read(&self, packet: &[u8]) -> Option<ReceivedPacket> {
         let (header, frame) = packet.split_at(HEADER);
         let sliced = SlicedPacket::from_ethernet(frame).expect("a frame");
         let TransportSlice::Tcp(tcp) = sliced.transport? else {
@@ -175,7 +175,7 @@ impl Machine {
                 "the GSO type is plain TCP"
             );
         }
-        (tcp.destination_port() == self.own).then(|| Came {
+        (tcp.destination_port() == self.local_port).then(|| ReceivedPacket {
             segment,
             sequence: tcp.sequence_number(),
             acknowledged: tcp.acknowledgment_number(),
@@ -195,7 +195,7 @@ impl Machine {
 
 /// Sends a few small packets, then GSO packets of various lengths. Returns the bytes sent.
 fn upload(machine: &mut Machine) -> Vec<u8> {
-    let most = machine.most();
+    let most = machine.mss();
     let mut all = Vec::new();
     for length in [1, most - 1, most, most + 1, 2 * most, 10 * most + 7, 60_000] {
         let start = all.len();
@@ -216,7 +216,7 @@ fn download(machine: &mut Machine) -> (Vec<u8>, usize) {
             continue;
         }
         assert!(
-            came.payload.len() <= machine.most() || came.segment != 0,
+            came.payload.len() <= machine.mss() || came.segment != 0,
             "a GSO packet has no segment size"
         );
         largest = largest.max(came.payload.len());
@@ -230,25 +230,25 @@ fn download(machine: &mut Machine) -> (Vec<u8>, usize) {
     }
 }
 
-fn machine(wire: &Wire, to: Identity, v6: bool, port: u16) -> Machine {
+fn machine(wire: &Topology, to: Identity, v6: bool, port: u16) -> Machine {
     let tap = wire.a.namespace.run(|| {
-        let tap = made("tap0", libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR);
+        let tap = create_tap("tap0", libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR);
         // SAFETY: an integer of flags.
-        unsafe { tunsetoffload(tap.as_raw_fd(), CAN) }.expect("TUNSETOFFLOAD");
+        unsafe { tunsetoffload(tap.as_raw_fd(), OFFLOADS) }.expect("TUNSETOFFLOAD");
         tap
     });
     Machine {
         tap,
         to,
         v6,
-        own: 40_000,
+        local_port: 40_000,
         port,
         sent: 1_000,
         next: 0,
     }
 }
 
-fn to_workload(wire: &mut Wire, workload: &Namespace, identity: Identity, v6: bool) {
+fn to_workload(wire: &mut Topology, workload: &Namespace, identity: Identity, v6: bool) {
     let address = identity.addresses()[usize::from(v6)];
     let listener = workload.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
     let port = listener.local_addr().expect("local address").port();
@@ -272,14 +272,14 @@ fn to_workload(wire: &mut Wire, workload: &Namespace, identity: Identity, v6: bo
             stream.set_write_timeout(Some(DEADLINE)).expect("nonzero timeout");
             stream.write_all(&sent).expect("send");
         });
-        machine.own += 1;
+        machine.local_port += 1;
         machine.connect();
         let (arrived, largest) = download(&mut machine);
         sender.join().expect("thread panicked");
         assert_eq!(arrived.len(), sent.len());
         assert!(arrived == sent, "{address}: the downloaded data differs");
         // Decapsulated GSO packets keep their tunnel flags, so the kernel segments them before the tap.
-        let whole = largest > machine.most();
+        let whole = largest > machine.mss();
         assert!(
             whole || identity != TWO,
             "{address}: no GSO packet arrived, the largest had {largest} bytes"
@@ -292,9 +292,9 @@ fn vm_with_tso_sends_and_receives_gso_packets() {
     if !privileged() {
         return;
     }
-    for way in [Way::over(false), Way::over(true).geneve()] {
+    for way in [Tunnel::over(false), Tunnel::over(true).geneve()] {
         for v6 in [false, true] {
-            let mut wire = Wire::new(way);
+            let mut wire = Topology::new(way);
             let (two, far) = (wire.a.workload(TWO), wire.b.workload(FAR));
             to_workload(&mut wire, &two, TWO, v6);
             to_workload(&mut wire, &far, FAR, v6);
@@ -313,7 +313,7 @@ fn tap_is_replaced_while_its_descriptor_is_still_open() {
         return;
     }
     let host = Namespace::new("tap");
-    let open = || host.run(|| made("tap0", libc::IFF_TAP | libc::IFF_NO_PI));
+    let open = || host.run(|| create_tap("tap0", libc::IFF_TAP | libc::IFF_NO_PI));
     let (_inherited, old) = (open(), host.ifindex("tap0"));
     let _tap = open();
     assert_ne!(host.ifindex("tap0"), old);

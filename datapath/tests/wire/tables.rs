@@ -18,7 +18,7 @@ const ROUTER_NUMBER: u32 = 3;
 pub(crate) const ROUTER_MAC: [u8; 6] = [0x02, 0xdd, 0, 0, 0, 1];
 
 /// The router's addresses in a network: those of number 254.
-pub(crate) fn gateway(network: u8) -> Identity {
+pub(crate) fn router_identity(network: u8) -> Identity {
     Identity { network, number: 254 }
 }
 
@@ -36,7 +36,7 @@ impl Host {
     }
 
     /// Increments a generation, which invalidates the cached flows that depend on it.
-    fn bump(&mut self, slot: u32) {
+    fn bump_generation(&mut self, slot: u32) {
         let map = self.ebpf.map_mut("GENERATIONS").expect("the map exists");
         let mut map = Array::<&mut MapData, u32>::try_from(map).expect("generations");
         let generation = map.get(&slot, 0).expect("exists");
@@ -70,7 +70,7 @@ impl Host {
             chain_packet: 0,
         };
         self.put("DOMAINS", DOMAIN, domain);
-        self.bump(slot::domain(DOMAIN));
+        self.bump_generation(slot::domain(DOMAIN));
     }
 
     /// Writes a network's segment with the given MTU.
@@ -87,35 +87,35 @@ impl Host {
             flood: 0,
             flood_targets: 0,
         };
-        self.tell_segment(network, segment);
+        self.write_segment(network, segment);
     }
 
     /// Writes a network's segment and keeps its flood targets.
-    fn tell_segment(&mut self, network: u8, segment: Segment) {
+    fn write_segment(&mut self, network: u8, segment: Segment) {
         self.networks.entry(network).or_insert((segment, Vec::new())).0 = segment;
-        self.tell_members(network);
+        self.write_flood_set(network);
     }
 
     /// Enables unknown unicast flooding in a network.
-    pub(crate) fn floods(&mut self, network: u8) {
+    pub(crate) fn enable_flooding(&mut self, network: u8) {
         if let Some((segment, _)) = self.networks.get_mut(&network) {
             segment.flags |= SEGMENT_FLOOD;
         }
-        self.tell_members(network);
+        self.write_flood_set(network);
     }
 
     /// Adds a flood target to a network by switching to a new flood set.
-    fn member(&mut self, network: u8, target: FloodTarget) {
+    fn add_flood_target(&mut self, network: u8, target: FloodTarget) {
         let Some((_, members)) = self.networks.get_mut(&network) else {
             return;
         };
         if !members.contains(&target) {
             members.push(target);
-            self.tell_members(network);
+            self.write_flood_set(network);
         }
     }
 
-    fn tell_members(&mut self, network: u8) {
+    fn write_flood_set(&mut self, network: u8) {
         let Some((segment, members)) = self.networks.get(&network).cloned() else {
             return;
         };
@@ -124,18 +124,18 @@ impl Host {
         for (index, target) in (0..).zip(&members) {
             self.put("FLOODS", MemberKey { set, index }, *target);
         }
-        let told = Segment {
+        let updated = Segment {
             flood: set,
             flood_targets: u32::try_from(members.len()).expect("small count"),
             ..segment
         };
-        self.put("SEGMENTS", VNI + u32::from(network), told);
+        self.put("SEGMENTS", VNI + u32::from(network), updated);
     }
 
     /// Connects both networks with a router. `mtu` is that of the second network.
     pub(crate) fn router(&mut self, mtu: u32) {
         for (network, mtu) in [(0, crate::workload::MTU), (1, mtu)] {
-            let gateway = gateway(network);
+            let gateway = router_identity(network);
             let vni = gateway.vni();
             let segment = Segment {
                 domain: DOMAIN,
@@ -149,13 +149,17 @@ impl Host {
                 flood: 0,
                 flood_targets: 0,
             };
-            self.tell_segment(network, segment);
+            self.write_segment(network, segment);
             let key = StationKey {
                 vni,
                 mac: ROUTER_MAC,
                 zero: [0; 2],
             };
-            self.put("STATIONS", key, lives(ROUTER, 0, 0, 0, slot::station(vni, ROUTER_MAC)));
+            self.put(
+                "STATIONS",
+                key,
+                fdb_entry(ROUTER, 0, 0, 0, slot::station(vni, ROUTER_MAC)),
+            );
             let connected = Route {
                 kind: ROUTE_CONNECTED,
                 vni,
@@ -176,13 +180,13 @@ impl Host {
                 self.put_prefix("ROUTES", 64 + length, key, connected);
             }
         }
-        self.bump(slot::domain(DOMAIN));
+        self.bump_generation(slot::domain(DOMAIN));
     }
 
     /// Allows a workload to send from any address of `network`, so that it can act as a router.
-    pub(crate) fn forwards_for(&mut self, forwarder: Identity, network: u8) {
+    pub(crate) fn allow_source_network(&mut self, forwarder: Identity, network: u8) {
         let vni = forwarder.vni();
-        let any = gateway(network);
+        let any = router_identity(network);
         for (family, address, length) in [(4_u32, mapped(any.v4()), 96 + 16), (6, any.v6(), 64)] {
             let key = PrefixKey {
                 vni: vni.to_be_bytes(),
@@ -191,11 +195,11 @@ impl Host {
             };
             self.put_prefix("PREFIXES", 64 + length, key, neighbour(forwarder.mac(), 0));
         }
-        self.bump(slot::station(vni, forwarder.mac()));
+        self.bump_generation(slot::station(vni, forwarder.mac()));
     }
 
     /// Registers an interface as a workload's port.
-    pub(crate) fn tell_port(&mut self, identity: Identity, ifindex: u32, flags: u32) {
+    pub(crate) fn write_port(&mut self, identity: Identity, ifindex: u32, flags: u32) {
         let [high, low] = identity.number.to_be_bytes();
         let slot = slot::station(identity.vni(), identity.mac());
         let port = Port {
@@ -208,12 +212,12 @@ impl Host {
             host_mac: [0x02, 0xfa, 0, identity.network, high, low],
         };
         self.put("PORTS", ifindex, port);
-        self.station(identity, lives(HERE, ifindex, identity.endpoint(), flags, slot));
+        self.station(identity, fdb_entry(HERE, ifindex, identity.endpoint(), flags, slot));
     }
 
     /// Adds an interface to its network's flood targets. The interface must be up.
-    pub(crate) fn hears_groups(&mut self, identity: Identity, ifindex: u32) {
-        self.member(identity.network, target(FLOOD_PORT, ifindex, identity.endpoint()));
+    pub(crate) fn add_flood_port(&mut self, identity: Identity, ifindex: u32) {
+        self.add_flood_target(identity.network, target(FLOOD_PORT, ifindex, identity.endpoint()));
     }
 
     fn station(&mut self, identity: Identity, station: Station) {
@@ -227,9 +231,9 @@ impl Host {
 
     /// Registers a workload on another host.
     pub(crate) fn remote(&mut self, identity: Identity, peer: u32) {
-        self.member(identity.network, target(FLOOD_PEER, peer, 0));
+        self.add_flood_target(identity.network, target(FLOOD_PEER, peer, 0));
         let slot = slot::station(identity.vni(), identity.mac());
-        self.station(identity, lives(peer, 0, 0, 0, slot));
+        self.station(identity, fdb_entry(peer, 0, 0, 0, slot));
     }
 
     /// Registers a peer: its next hop and its VTEP address.
@@ -243,7 +247,7 @@ impl Host {
     }
 }
 
-fn lives(peer: u32, ifindex: u32, endpoint: u32, flags: u32, slot: u32) -> Station {
+fn fdb_entry(peer: u32, ifindex: u32, endpoint: u32, flags: u32, slot: u32) -> Station {
     Station {
         peer,
         ifindex,

@@ -18,7 +18,7 @@ nix::ioctl_write_ptr_bad!(
 );
 
 /// `IFF_NAPI | IFF_NAPI_FRAGS`: the kernel keeps each written piece as a fragment, as a NIC driver does.
-const IN_PIECES: i32 = 0x0010 | 0x0020;
+const NAPI_FRAGS: i32 = 0x0010 | 0x0020;
 
 /// The VM's end of a tap.
 pub(crate) struct Tap(File);
@@ -26,8 +26,8 @@ pub(crate) struct Tap(File);
 impl Tap {
     /// Creates a tap in the calling thread's namespace. It is deleted on drop.
     pub(crate) fn open(name: &str, in_pieces: bool) -> Self {
-        let flags = IFF_TAP | IFF_NO_PI | if in_pieces { IN_PIECES } else { 0 };
-        Self(made(name, flags))
+        let flags = IFF_TAP | IFF_NO_PI | if in_pieces { NAPI_FRAGS } else { 0 };
+        Self(create_tap(name, flags))
     }
 
     /// Sends a frame in pieces, cut at these offsets.
@@ -64,7 +64,7 @@ impl Tap {
 }
 
 /// Creates a tap with these flags in the calling thread's namespace.
-pub(crate) fn made(name: &str, flags: i32) -> File {
+pub(crate) fn create_tap(name: &str, flags: i32) -> File {
     // A tap outlives its file while another test's child process, between fork and exec, has a copy of the descriptor.
     if if_nametoindex(name).is_ok() {
         // This fails if the tap has gone meanwhile.

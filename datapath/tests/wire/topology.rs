@@ -3,7 +3,7 @@
 use crate::host::Host;
 use crate::identity::Identity;
 use crate::namespace::Namespace;
-use crate::underlay::{A, B, UNDERLAY, Way, addressed, linked, peer};
+use crate::underlay::{A, B, Tunnel, UNDERLAY, configure_underlay, connect_hosts, peer};
 
 /// The workloads: two at host A, one at host B.
 pub(crate) const ONE: Identity = Identity::new(1);
@@ -11,25 +11,25 @@ pub(crate) const TWO: Identity = Identity::new(2);
 pub(crate) const FAR: Identity = Identity::new(9);
 
 /// Hosts A and B, configured as each other's peers.
-pub(crate) struct Wire {
+pub(crate) struct Topology {
     pub(crate) a: Host,
     pub(crate) b: Host,
 }
 
-impl Wire {
-    pub(crate) fn new(way: Way) -> Self {
+impl Topology {
+    pub(crate) fn new(way: Tunnel) -> Self {
         let (a, b) = (Namespace::new("a"), Namespace::new("b"));
-        linked(&a, &b);
+        connect_hosts(&a, &b);
         Self::of(way, a, b)
     }
 
     /// Builds the topology from two namespaces whose underlay interfaces are already connected.
-    pub(crate) fn of(way: Way, a: Namespace, b: Namespace) -> Self {
+    pub(crate) fn of(way: Tunnel, a: Namespace, b: Namespace) -> Self {
         for (namespace, host) in [(&a, A), (&b, B)] {
-            addressed(namespace, host, UNDERLAY);
+            configure_underlay(namespace, host, UNDERLAY);
         }
         for namespace in [&a, &b] {
-            namespace.ready(UNDERLAY);
+            namespace.wait_until_up(UNDERLAY);
         }
         let mut wire = Self {
             a: Host::new(a, A, way.geneve),
@@ -49,8 +49,8 @@ impl Wire {
     }
 
     /// Asserts that neither host had an unexpected drop.
-    pub(crate) fn dropped_nothing(&self, what: &str) {
-        self.a.dropped_nothing(what);
-        self.b.dropped_nothing(what);
+    pub(crate) fn assert_no_drops(&self, what: &str) {
+        self.a.assert_no_drops(what);
+        self.b.assert_no_drops(what);
     }
 }

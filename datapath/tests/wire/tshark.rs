@@ -21,7 +21,7 @@ const CHECKED: [&str; 3] = [
     "udp.check_checksum:TRUE",
     "tcp.check_checksum:TRUE",
 ];
-const READING: [&str; 2] = [
+const PREFERENCES: [&str; 2] = [
     // A tunnel over IPv6 may use a zero UDP checksum (RFC 6935).
     "udp.ignore_ipv6_zero_checksum:TRUE",
     // Frames are captured on both sides of a tunnel.
@@ -45,26 +45,26 @@ pub(crate) struct Dissected {
     /// The protocol names, outermost first, separated by colons.
     pub(crate) protocols: String,
     /// The errors found, or an empty string.
-    pub(crate) wrong: String,
+    pub(crate) errors: String,
 }
 
 impl Dissected {
-    pub(crate) fn is_wrong(&self) -> bool {
-        !self.wrong.is_empty() || self.protocols.contains("malformed")
+    pub(crate) fn has_errors(&self) -> bool {
+        !self.errors.is_empty() || self.protocols.contains("malformed")
     }
 
     /// Whether it is an ICMP error.
-    fn quotes(&self) -> bool {
+    fn is_icmp_error(&self) -> bool {
         self.protocols.contains("icmp:ip") || self.protocols.contains("icmpv6:ipv6")
     }
 }
 
 /// Dissects frames and asserts that none has an error.
-pub(crate) fn dissected(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
+pub(crate) fn dissect_valid(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
     let mut all = dissect(frames);
     let (at, quoting): (Vec<usize>, Vec<Vec<u8>>) = (0..)
         .zip(frames)
-        .filter(|(at, _)| all[*at].quotes())
+        .filter(|(at, _)| all[*at].is_icmp_error())
         .map(|(at, frame)| (at, frame.clone()))
         .unzip();
     // An ICMP error quotes a truncated packet, whose transport checksum cannot be verified.
@@ -74,7 +74,7 @@ pub(crate) fn dissected(what: &str, frames: &[Vec<u8>]) -> Vec<Dissected> {
     for (frame, read) in frames.iter().zip(&all) {
         let start = &frame[..frame.len().min(200)];
         assert!(
-            !read.is_wrong(),
+            !read.has_errors(),
             "{what}: {read:?} of {} bytes: {start:02x?}",
             frame.len()
         );
@@ -102,7 +102,7 @@ fn dissect_by(frames: &[Vec<u8>], checked: &[&str]) -> Vec<Dissected> {
     for ports in DATA {
         command.args(["-d", ports]);
     }
-    for preference in checked.iter().chain(&READING) {
+    for preference in checked.iter().chain(&PREFERENCES) {
         command.args(["-o", preference]);
     }
     let text = must(&mut command);
@@ -127,7 +127,10 @@ fn read(line: &str) -> Dissected {
             wrong.push_str(name);
         }
     }
-    Dissected { protocols, wrong }
+    Dissected {
+        protocols,
+        errors: wrong,
+    }
 }
 
 /// Encodes frames as a pcap file with zero timestamps.
@@ -153,5 +156,5 @@ fn tcp_checksum_of_negative_zero_is_valid() {
     let mut corrupt = valid.to_vec();
     corrupt[65] ^= 1;
     let read = dissect(&[valid.to_vec(), corrupt]);
-    assert!(!read[0].is_wrong() && read[1].is_wrong(), "{read:?}");
+    assert!(!read[0].has_errors() && read[1].has_errors(), "{read:?}");
 }

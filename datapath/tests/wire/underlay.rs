@@ -15,14 +15,14 @@ pub(crate) const B: u32 = 2;
 
 /// The tunnel's configuration: IP version, next hop resolution and encapsulation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Way {
+pub(crate) struct Tunnel {
     pub(crate) v6: bool,
     /// Whether the programs know the next hop's MAC, or the kernel resolves it.
     pub(crate) resolved: bool,
     pub(crate) geneve: bool,
 }
 
-impl Way {
+impl Tunnel {
     /// VXLAN over IPv4, or over IPv6.
     pub(crate) const fn over(v6: bool) -> Self {
         Self {
@@ -63,14 +63,14 @@ pub(crate) fn mac_text(host: u32) -> String {
 }
 
 /// Connects two namespaces with a veth pair that has no addresses yet.
-pub(crate) fn linked(a: &Namespace, b: &Namespace) {
+pub(crate) fn connect_hosts(a: &Namespace, b: &Namespace) {
     ip(&[
         "link", "add", UNDERLAY, "netns", &a.name, "type", "veth", "peer", "name", UNDERLAY, "netns", &b.name,
     ]);
 }
 
 /// Configures the addresses and MTU of a host's underlay interface and sets it up.
-pub(crate) fn addressed(namespace: &Namespace, host: u32, interface: &str) {
+pub(crate) fn configure_underlay(namespace: &Namespace, host: u32, interface: &str) {
     let (mac, mtu) = (mac_text(host), UNDERLAY_MTU.to_string());
     namespace.ip(&["link", "set", interface, "address", &mac, "mtu", &mtu]);
     namespace.ip(&["addr", "add", &format!("192.0.2.{host}/24"), "dev", interface]);
@@ -80,7 +80,7 @@ pub(crate) fn addressed(namespace: &Namespace, host: u32, interface: &str) {
 }
 
 /// The `PEERS` entry for host `to` on host `from`.
-pub(crate) fn peer(namespace: &Namespace, way: Way, from: u32, to: u32) -> Peer {
+pub(crate) fn peer(namespace: &Namespace, way: Tunnel, from: u32, to: u32) -> Peer {
     let address = |host| if way.v6 { v6(host) } else { mapped(v4(host)) };
     Peer {
         local: address(from),

@@ -16,7 +16,7 @@ pub(crate) fn host_side(identity: Identity) -> String {
 }
 
 /// Creates a workload namespace and links it to a host. The host's end stays down.
-pub(crate) fn plugged(host: &Namespace, identity: Identity) -> Namespace {
+pub(crate) fn create_workload(host: &Namespace, identity: Identity) -> Namespace {
     let workload = Namespace::new("workload");
     link(host, &workload, identity, INTERFACE);
     workload

@@ -177,8 +177,8 @@ impl Reconciler {
                 },
                 Some(question) = self.questions.recv() => self.answer(question),
                 () = sleep_until(next) => self.work().await,
-                () = self.datapath.noticed() => {
-                    if self.datapath.follow_up().await {
+                () = self.datapath.events_pending() => {
+                    if self.datapath.handle_events().await {
                         self.mark_everything();
                     }
                 }
@@ -252,7 +252,7 @@ impl Reconciler {
             Job::Domain(domain) => self.bring_into_force(domain).await,
         };
         self.note(&job, result.as_ref().err());
-        let waits = self.datapath.waits();
+        let waits = self.datapath.upgrade_pending_for();
         if job != Job::TakeOver && waits.is_some_and(|waits| self.first.may_take_over(waits)) {
             self.agenda.mark(Job::TakeOver, Instant::now());
         }

@@ -78,7 +78,7 @@ async fn run(
 fn round(prober: &mut Prober, wanted: &mut watch::Receiver<Wanted>) -> Result<(), datapath::Error> {
     if wanted.has_changed().unwrap_or(false) {
         let hosts = wanted.borrow_and_update().values().flatten().map(own).collect();
-        prober.want(&hosts)?;
+        prober.set_hosts(&hosts)?;
     }
     prober.round()
 }

@@ -10,9 +10,9 @@ use crate::lower::maglev;
 impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
     pub(crate) fn write_edge(&mut self, edge: &LocalEdge, installed: &mut Installed) -> Result<usize, Error> {
-        let own = installed.tables().edge_of(edge.numbers.domain);
+        let own = installed.tables().edge_of(edge.ids.domain);
         let (wanted, pools) = edge.lower();
-        let operations = diff(&own, &wanted, [edge.numbers.domain]);
+        let operations = diff(&own, &wanted, [edge.ids.domain]);
         if operations.is_empty() {
             return Ok(0);
         }
@@ -23,7 +23,7 @@ impl Maps {
             .try_for_each(|(_, backends)| self.pools.put(&maglev::entries(backends)));
         let done = written
             .map_err(|stopped| stopped.error)
-            .and_then(|()| self.obey(&operations, installed));
+            .and_then(|()| self.apply(&operations, installed));
         let unused: Vec<_> = present
             .difference(&installed.tables().pools())
             .copied()

@@ -9,10 +9,10 @@ use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerC
 use aya::{Ebpf, Pod};
 use datapath_common::{self as abi, ACTION_AUDIT, Capacity, Count, DropKey, MemberKey, Peer, Rule, Settings};
 
-use super::bpffs::{Pins, outlives};
+use super::bpffs::{Pins, is_persistent};
 use crate::error::Error;
-use crate::sys::bpf_syscall::{Elements, Stopped};
-use crate::table::ids::{Encoded, Name, Numbers};
+use crate::sys::bpf_syscall::{BatchError, MapHandle};
+use crate::table::ids::{EncodedName, LocalIds, Name};
 use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Tables, map_table};
 
 mod edge;
@@ -31,12 +31,12 @@ const LOADS: &str = "LOADS";
 const MARK: u32 = 0;
 const LOADS_MAX: u32 = 2;
 /// Capacity of `NUMBERS`.
-pub(crate) const NUMBERS_MAX: u32 = 65_536;
+pub(crate) const LOCAL_IDS_MAX: u32 = 65_536;
 /// `BPF_F_NO_PREALLOC`.
 const NO_PREALLOC: u32 = 1;
 
 /// The name and pin path of each pinned map that the eBPF object defines.
-pub(crate) fn of_object(pins: &Pins) -> impl Iterator<Item = (&'static str, PathBuf)> {
+pub(crate) fn object_pins(pins: &Pins) -> impl Iterator<Item = (&'static str, PathBuf)> {
     let names = PINNED.iter().map(|map| map.name);
     names
         .filter(|name| ![NUMBERS, LOADS].contains(name))
@@ -54,7 +54,7 @@ pub(crate) fn sized_by(Capacity(connections): Capacity) -> [(&'static str, u32);
 
 /// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that
 /// lowering the capacity loses no connection.
-pub(crate) fn set_others_aside(pins: &Pins, capacity: Capacity) -> Result<(), Error> {
+pub(crate) fn set_incompatible_aside(pins: &Pins, capacity: Capacity) -> Result<(), Error> {
     pins.adopt_state()?;
     let entries = BTreeMap::from(sized_by(capacity));
     let other = PINNED.iter().filter(|map| {
@@ -63,7 +63,7 @@ pub(crate) fn set_others_aside(pins: &Pins, capacity: Capacity) -> Result<(), Er
                 || entries.get(map.name).is_some_and(|wanted| info.max_entries() < *wanted)
         })
     });
-    let (state, tables): (Vec<_>, Vec<_>) = other.map(|map| map.name).partition(|name| outlives(name));
+    let (state, tables): (Vec<_>, Vec<_>) = other.map(|map| map.name).partition(|name| is_persistent(name));
     if !tables.is_empty() {
         pins.set_tables_aside()?;
     }
@@ -78,26 +78,26 @@ macro_rules! maps {
     ) => {
         /// Handles of the maps.
         pub(crate) struct Maps {
-            $($field: Elements<<$key as MapKey>::Raw, $value>,)+
-            $(pub(crate) $state: Elements<$state_key, $state_value>,)+
+            $($field: MapHandle<<$key as MapKey>::Raw, $value>,)+
+            $(pub(crate) $state: MapHandle<$state_key, $state_value>,)+
             /// Cached content of `generations`, which only the daemon writes.
-            counted: Vec<u32>,
+            generation_cache: Vec<u32>,
             /// The last value written to `settings`.
-            told: Option<Settings>,
+            written_settings: Option<Settings>,
             audits: PerCpuHashMap<MapData, MemberKey, Count>,
             drops: PerCpuHashMap<MapData, DropKey, Count>,
-            numbers: Elements<u32, Encoded>,
-            loads: Elements<u32, u32>,
+            numbers: MapHandle<u32, EncodedName>,
+            loads: MapHandle<u32, u32>,
             pub(crate) programs_id: u32,
         }
 
         impl Maps {
-            fn with(ebpf: &Ebpf, numbers: Elements<u32, Encoded>, loads: Elements<u32, u32>) -> Result<Self, Error> {
+            fn with(ebpf: &Ebpf, numbers: MapHandle<u32, EncodedName>, loads: MapHandle<u32, u32>) -> Result<Self, Error> {
                 Ok(Self {
                     $($field: elements(ebpf, $name)?,)+
                     $($state: elements(ebpf, $state_name)?,)+
-                    counted: elements::<u32, u32>(ebpf, "GENERATIONS")?.read()?.into_values().collect(),
-                    told: None,
+                    generation_cache: elements::<u32, u32>(ebpf, "GENERATIONS")?.read()?.into_values().collect(),
+                    written_settings: None,
                     audits: shared(ebpf, "AUDITS")?,
                     drops: shared(ebpf, "DROPS")?,
                     numbers,
@@ -113,7 +113,7 @@ macro_rules! maps {
             }
 
             /// Applies a run of puts, or of removals, to one map as a batch.
-            fn write_desired(&self, run: &[Operation]) -> Result<(), Stopped> {
+            fn write_desired(&self, run: &[Operation]) -> Result<(), BatchError> {
                 match run.first() {
                     $(
                         Some(Operation::Put(Entry::$variant(..))) => self.$field.put(&select(run, |it| match it {
@@ -145,18 +145,18 @@ impl fmt::Debug for Maps {
 
 impl Maps {
     /// Opens the maps of a loaded object, and opens or creates the pinned maps that only user space uses.
-    pub(crate) fn of(ebpf: &Ebpf, pins: &Pins) -> Result<Self, Error> {
-        Self::with(ebpf, open_numbers(pins)?, open_loads(pins)?)
+    pub(crate) fn open(ebpf: &Ebpf, pins: &Pins) -> Result<Self, Error> {
+        Self::with(ebpf, open_ids(pins)?, open_loads(pins)?)
     }
 
-    /// Like [`Self::of`], but creates the user space maps without pinning them.
+    /// Like [`Self::open`], but creates the user space maps without pinning them.
     pub(crate) fn unpinned(ebpf: &Ebpf) -> Result<Self, Error> {
-        let numbers = make_hash::<Encoded>(NUMBERS, NUMBERS_MAX)?;
-        let loads = make_hash::<u32>(LOADS, LOADS_MAX)?;
+        let numbers = create_hash::<EncodedName>(NUMBERS, LOCAL_IDS_MAX)?;
+        let loads = create_hash::<u32>(LOADS, LOADS_MAX)?;
         Self::with(
             ebpf,
-            Elements::new(NUMBERS, numbers.map())?,
-            Elements::new(LOADS, loads.map())?,
+            MapHandle::new(NUMBERS, numbers.map())?,
+            MapHandle::new(LOADS, loads.map())?,
         )
     }
 
@@ -170,8 +170,10 @@ impl Maps {
 
     /// Increments every counter in `GENERATIONS`, which invalidates the whole flow cache.
     pub(crate) fn bump_all(&mut self) -> Result<(), Error> {
-        self.counted.iter_mut().for_each(|count| *count = count.wrapping_add(1));
-        let all: Vec<(u32, u32)> = (0..).zip(self.counted.iter().copied()).collect();
+        self.generation_cache
+            .iter_mut()
+            .for_each(|count| *count = count.wrapping_add(1));
+        let all: Vec<(u32, u32)> = (0..).zip(self.generation_cache.iter().copied()).collect();
         self.generations.put(&all).map_err(|stopped| stopped.error)
     }
 
@@ -194,7 +196,7 @@ impl Maps {
 
     pub(crate) fn set_settings(&mut self, settings: Settings) -> Result<(), Error> {
         self.settings.put(&[(0, settings)]).map_err(|stopped| stopped.error)?;
-        self.told = Some(settings);
+        self.written_settings = Some(settings);
         Ok(())
     }
 
@@ -204,9 +206,9 @@ impl Maps {
     }
 
     /// Removes drop counters.
-    pub(crate) fn forget_drops(&mut self, keys: &[DropKey]) -> Result<(), Error> {
+    pub(crate) fn remove_drops(&mut self, keys: &[DropKey]) -> Result<(), Error> {
         for key in keys {
-            absent_is_fine(self.drops.remove(key)).map_err(Error::map("write", "DROPS"))?;
+            ignore_missing(self.drops.remove(key)).map_err(Error::map("write", "DROPS"))?;
         }
         Ok(())
     }
@@ -217,15 +219,15 @@ impl Maps {
     }
 
     /// Removes the counters of audit rules.
-    pub(crate) fn forget_audits(&mut self, keys: impl IntoIterator<Item = MemberKey>) -> Result<(), Error> {
+    pub(crate) fn remove_audits(&mut self, keys: impl IntoIterator<Item = MemberKey>) -> Result<(), Error> {
         for key in keys {
-            absent_is_fine(self.audits.remove(&key)).map_err(Error::map("write", "AUDITS"))?;
+            ignore_missing(self.audits.remove(&key)).map_err(Error::map("write", "AUDITS"))?;
         }
         Ok(())
     }
 
     /// Reads the local IDs and their names. An entry that cannot be decoded is skipped and left in the map.
-    pub(crate) fn read_numbers(&self) -> Result<Numbers, Error> {
+    pub(crate) fn read_ids(&self) -> Result<LocalIds, Error> {
         let entries = self.numbers.read()?;
         Ok(entries
             .iter()
@@ -234,12 +236,12 @@ impl Maps {
     }
 
     /// Writes local IDs and their names in order. An error tells how many were written.
-    pub(crate) fn put_numbers(&mut self, names: &[(u32, Name)]) -> Result<(), Stopped> {
+    pub(crate) fn put_ids(&mut self, names: &[(u32, Name)]) -> Result<(), BatchError> {
         let encoded: Vec<_> = names.iter().map(|(number, name)| (*number, name.encode())).collect();
         self.numbers.put(&encoded)
     }
 
-    pub(crate) fn remove_numbers(&mut self, numbers: &[u32]) -> Result<(), Error> {
+    pub(crate) fn remove_ids(&mut self, numbers: &[u32]) -> Result<(), Error> {
         self.numbers.remove(numbers).map_err(|stopped| stopped.error)
     }
 }
@@ -257,12 +259,12 @@ const NO_PEER: Peer = Peer {
 };
 
 /// Whether a rule has a counter.
-fn counts(rule: &Rule) -> bool {
+fn has_counter(rule: &Rule) -> bool {
     rule.action == ACTION_AUDIT
 }
 
-pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Result<Elements<K, V>, Error> {
-    Elements::of(name, ebpf.map(name).ok_or(Error::Part(name))?)
+pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Result<MapHandle<K, V>, Error> {
+    MapHandle::of(name, ebpf.map(name).ok_or(Error::Part(name))?)
 }
 
 /// Opens a second handle to a per-CPU map or program array, leaving the map in the object.
@@ -283,25 +285,25 @@ pub(crate) fn id(ebpf: &Ebpf, name: &'static str) -> Result<u32, Error> {
     }
 }
 
-fn open_numbers(pins: &Pins) -> Result<Elements<u32, Encoded>, Error> {
-    open_hash(NUMBERS, NUMBERS_MAX, pins)
+fn open_ids(pins: &Pins) -> Result<MapHandle<u32, EncodedName>, Error> {
+    open_hash(NUMBERS, LOCAL_IDS_MAX, pins)
 }
 
-fn open_loads(pins: &Pins) -> Result<Elements<u32, u32>, Error> {
+fn open_loads(pins: &Pins) -> Result<MapHandle<u32, u32>, Error> {
     open_hash(LOADS, LOADS_MAX, pins)
 }
 
 /// Opens or creates a pinned hash map that no program uses.
-fn open_hash<V: Pod>(name: &'static str, most: u32, pins: &Pins) -> Result<Elements<u32, V>, Error> {
+fn open_hash<V: Pod>(name: &'static str, most: u32, pins: &Pins) -> Result<MapHandle<u32, V>, Error> {
     let path = pins.map(name);
     if !path.exists() {
-        make_hash::<V>(name, most)?.pin(&path).map_err(Error::pin(&path))?;
+        create_hash::<V>(name, most)?.pin(&path).map_err(Error::pin(&path))?;
     }
     let map = MapData::from_pin(&path).and_then(Map::from_map_data);
-    Elements::of(name, &map.map_err(Error::map("open", name))?)
+    MapHandle::of(name, &map.map_err(Error::map("open", name))?)
 }
 
-fn make_hash<V: Pod>(name: &'static str, most: u32) -> Result<HashMap<MapData, u32, V>, Error> {
+fn create_hash<V: Pod>(name: &'static str, most: u32) -> Result<HashMap<MapData, u32, V>, Error> {
     HashMap::create(most, NO_PREALLOC).map_err(Error::map("make", name))
 }
 
@@ -321,7 +323,7 @@ fn read_counts<K: Pod + Ord>(
     Ok(counts)
 }
 
-pub(crate) fn absent_is_fine(result: Result<(), MapError>) -> Result<(), MapError> {
+pub(crate) fn ignore_missing(result: Result<(), MapError>) -> Result<(), MapError> {
     match result {
         Err(MapError::KeyNotFound) => Ok(()),
         Err(MapError::SyscallError(e)) if e.io_error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),

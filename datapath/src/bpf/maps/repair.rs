@@ -4,37 +4,44 @@ use std::collections::BTreeSet;
 
 use super::{MARK, Maps};
 use crate::error::Error;
-use crate::table::ids::{Name, Numbers};
+use crate::table::ids::{LocalIds, Name};
 
 impl Maps {
     /// Repairs `SETTINGS`, `GENERATIONS`, `NUMBERS` and `LOADS`. Returns the names of those that another process had
     /// modified.
-    pub(crate) fn mend(&mut self, numbers: &Numbers) -> Result<Vec<&'static str>, Error> {
+    pub(crate) fn repair(&mut self, numbers: &LocalIds) -> Result<Vec<&'static str>, Error> {
         let mut mended = Vec::new();
-        if let Some(told) = self.told
-            && self.settings.get(&0)? != Some(told)
+        if let Some(written) = self.written_settings
+            && self.settings.get(&0)? != Some(written)
         {
-            self.set_settings(told)?;
+            self.set_settings(written)?;
             mended.push("SETTINGS");
         }
-        if self.generations.read()?.into_values().ne(self.counted.iter().copied()) {
+        if self
+            .generations
+            .read()?
+            .into_values()
+            .ne(self.generation_cache.iter().copied())
+        {
             // Incrementing all counters also invalidates the flows that were cached with the wrong values.
             self.bump_all()?;
             mended.push("GENERATIONS");
         }
-        if self.mend_numbers(numbers)? {
+        if self.repair_ids(numbers)? {
             mended.push("NUMBERS");
         }
-        if let Some(told) = self.told
-            && self.loads.get(&MARK)? != Some(told.mark)
+        if let Some(written) = self.written_settings
+            && self.loads.get(&MARK)? != Some(written.mark)
         {
-            self.loads.put(&[(MARK, told.mark)]).map_err(|stopped| stopped.error)?;
+            self.loads
+                .put(&[(MARK, written.mark)])
+                .map_err(|stopped| stopped.error)?;
             mended.push("LOADS");
         }
         Ok(mended)
     }
 
-    fn mend_numbers(&mut self, numbers: &Numbers) -> Result<bool, Error> {
+    fn repair_ids(&mut self, numbers: &LocalIds) -> Result<bool, Error> {
         let found = self.numbers.read()?;
         let written: Vec<(u32, Name)> = numbers.all().map(|(number, name)| (number, name.clone())).collect();
         let wrong = |(number, name): &&(u32, Name)| found.get(number) != Some(&name.encode());
@@ -45,8 +52,8 @@ impl Maps {
             .iter()
             .filter(|(number, bytes)| !known.contains(number) && Name::decode(bytes).is_some());
         let strange: Vec<u32> = strange.map(|(number, _)| *number).collect();
-        self.put_numbers(&wrong).map_err(|stopped| stopped.error)?;
-        self.remove_numbers(&strange)?;
+        self.put_ids(&wrong).map_err(|stopped| stopped.error)?;
+        self.remove_ids(&strange)?;
         Ok(!wrong.is_empty() || !strange.is_empty())
     }
 }

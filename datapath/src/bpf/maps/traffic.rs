@@ -8,44 +8,44 @@ use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, MemberKey};
 
 use super::Maps;
 use crate::error::Error;
-use crate::sys::bpf_syscall::{Cursor, Elements};
+use crate::sys::bpf_syscall::{Cursor, MapHandle};
 
 /// The counters in `AUDITS` that do not belong to a rule.
-const OWN: [MemberKey; 2] = [AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED];
+const RESERVED_COUNTERS: [MemberKey; 2] = [AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED];
 /// Number of entries read per batch.
-const STEP: usize = 4096;
+const BATCH: usize = 4096;
 
 impl Maps {
     /// Removes the connection, NAT, chain and fragment state of the domains for which `is_gone` is true. Their cached
     /// flows are already invalidated by their generations.
-    pub(crate) fn forget_traffic(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
+    pub(crate) fn remove_traffic_state(&self, is_gone: impl Fn(u32) -> bool) -> Result<(), Error> {
         let is_gone = |domain| domain != HOST_DOMAIN && is_gone(domain);
-        forget(&self.station_choices, |key, _| is_gone(key.domain))?;
-        forget(&self.translations, |_, entry| is_gone(entry.domain))?;
-        forget(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
-        forget(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
-        forget(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
-        forget(&self.drop_samples, |key, _| is_gone(key.tuple.domain))?;
-        forget(&self.choices, |key, _| is_gone(key.domain))?;
-        forget(&self.connections, |key, _| is_gone(key.domain))?;
-        forget(&self.half_open, |key, _| is_gone(key.domain))?;
-        forget(&self.crowded, |key, _| is_gone(key.domain))?;
-        forget(&self.fragments, |key, _| is_gone(key.domain))?;
-        forget(&self.crowded_fragments, |key, _| is_gone(key.domain))
+        remove_matching(&self.station_choices, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.translations, |_, entry| is_gone(entry.domain))?;
+        remove_matching(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
+        remove_matching(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
+        remove_matching(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
+        remove_matching(&self.drop_samples, |key, _| is_gone(key.tuple.domain))?;
+        remove_matching(&self.choices, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.connections, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.half_open, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.crowded, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.fragments, |key, _| is_gone(key.domain))?;
+        remove_matching(&self.crowded_fragments, |key, _| is_gone(key.domain))
     }
 
     /// Removes the audit counters of all rule sets except `sets`.
-    pub(crate) fn forget_audits_but(&mut self, sets: &BTreeSet<u32>) -> Result<(), Error> {
+    pub(crate) fn retain_audits(&mut self, sets: &BTreeSet<u32>) -> Result<(), Error> {
         let counted = self.audits()?.into_keys();
-        let stale = counted.filter(|key| !sets.contains(&key.set) && !OWN.contains(key));
-        self.forget_audits(stale)
+        let stale = counted.filter(|key| !sets.contains(&key.set) && !RESERVED_COUNTERS.contains(key));
+        self.remove_audits(stale)
     }
 }
 
-fn forget<K: Pod, V: Pod>(elements: &Elements<K, V>, is_gone: impl Fn(&K, &V) -> bool) -> Result<(), Error> {
+fn remove_matching<K: Pod, V: Pod>(elements: &MapHandle<K, V>, is_gone: impl Fn(&K, &V) -> bool) -> Result<(), Error> {
     let mut cursor = Cursor::default();
-    while !cursor.is_over() {
-        let found = elements.walk(&mut cursor, STEP)?.into_iter();
+    while !cursor.is_done() {
+        let found = elements.read_next(&mut cursor, BATCH)?.into_iter();
         let stale: Vec<K> = found
             .filter(|(key, value)| is_gone(key, value))
             .map(|(key, _)| key)

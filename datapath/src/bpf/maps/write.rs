@@ -2,10 +2,10 @@
 
 use std::mem::discriminant;
 
-use super::{Maps, NO_PEER, counts, select};
+use super::{Maps, NO_PEER, has_counter, select};
 use crate::diff::installed::Installed;
 use crate::error::Error;
-use crate::sys::bpf_syscall::Stopped;
+use crate::sys::bpf_syscall::BatchError;
 use crate::table::registry::{Entry, Key, Operation};
 
 impl Maps {
@@ -15,15 +15,15 @@ impl Maps {
     /// permits nothing. The exception is a set of rules or routes that does not fit: the update is then abandoned, and
     /// the old tables stay active apart from the removals already made. The first [`Error::Full`] is returned at the
     /// end, and any other error immediately.
-    pub(crate) fn obey(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let mut full = Ok(());
         for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
-            match self.all(run, installed) {
+            match self.apply_run(run, installed) {
                 Err(error @ Error::Full { .. }) => full = full.and(Err(error)),
                 other => other?,
             }
-            if full.is_err() && run.iter().any(|operation| member(operation).is_some()) {
-                self.give_up(operations, installed)?;
+            if full.is_err() && run.iter().any(|operation| set_member(operation).is_some()) {
+                self.abandon(operations, installed)?;
                 break;
             }
         }
@@ -31,20 +31,20 @@ impl Maps {
     }
 
     /// Applies operations of one kind, skipping those that do not fit in the map.
-    fn all(&mut self, run: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+    fn apply_run(&mut self, run: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let mut full = Ok(());
         let mut left = run;
         while !left.is_empty() {
             // Once the map is full, most further inserts fail too, so try them one at a time.
             let (some, rest) = left.split_at(if full.is_ok() { left.len() } else { 1 });
-            match self.run(some, installed) {
+            match self.write_batch(some, installed) {
                 Ok(()) => {
-                    some.iter().for_each(|operation| installed.note(operation));
+                    some.iter().for_each(|operation| installed.record(operation));
                     left = rest;
                 }
-                Err(Stopped { done, error }) => {
+                Err(BatchError { done, error }) => {
                     let (did, undone) = left.split_at(done.min(left.len()));
-                    did.iter().for_each(|operation| installed.note(operation));
+                    did.iter().for_each(|operation| installed.record(operation));
                     if !matches!(error, Error::Full { .. }) {
                         return Err(error);
                     }
@@ -58,18 +58,22 @@ impl Maps {
 
     /// Abandons an update: removes the partly written sets, which nothing references yet, and invalidates the cached
     /// flows.
-    fn give_up(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
-        let removals: Vec<_> = operations.iter().filter_map(member).map(Operation::Remove).collect();
+    fn abandon(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+        let removals: Vec<_> = operations
+            .iter()
+            .filter_map(set_member)
+            .map(Operation::Remove)
+            .collect();
         let bumps = operations.iter().filter(|o| matches!(o, Operation::Bump(_))).copied();
         let both: Vec<_> = removals.into_iter().chain(bumps).collect();
         for run in both.chunk_by(|a, b| kind(a) == kind(b)) {
-            self.all(run, installed)?;
+            self.apply_run(run, installed)?;
         }
         Ok(())
     }
 
     /// Applies operations of one kind as a single batch.
-    fn run(&mut self, run: &[Operation], installed: &Installed) -> Result<(), Stopped> {
+    fn write_batch(&mut self, run: &[Operation], installed: &Installed) -> Result<(), BatchError> {
         match run.first() {
             Some(Operation::Bump(_)) => self.bump(run),
             // Array slots cannot be deleted.
@@ -81,22 +85,25 @@ impl Maps {
                 self.write_desired(run)?;
                 // Set IDs are reused, so remove the counters together with the rule.
                 let counted = select(run, |operation| match operation {
-                    Operation::Remove(Key::Rule(key)) if installed.tables().rules.get(&key).is_some_and(counts) => {
+                    Operation::Remove(Key::Rule(key))
+                        if installed.tables().rules.get(&key).is_some_and(has_counter) =>
+                    {
                         Some(key)
                     }
                     _ => None,
                 });
-                self.forget_audits(counted).map_err(|error| Stopped { done: 0, error })
+                self.remove_audits(counted)
+                    .map_err(|error| BatchError { done: 0, error })
             }
             _ => self.write_desired(run),
         }
     }
 
-    fn bump(&mut self, run: &[Operation]) -> Result<(), Stopped> {
+    fn bump(&mut self, run: &[Operation]) -> Result<(), BatchError> {
         let mut counts = Vec::new();
         for operation in run {
             if let Operation::Bump(slot) = operation
-                && let Some(count) = self.counted.get_mut(*slot as usize)
+                && let Some(count) = self.generation_cache.get_mut(*slot as usize)
             {
                 *count = count.wrapping_add(1);
                 counts.push((*slot, *count));
@@ -117,7 +124,7 @@ fn kind(operation: &Operation) -> impl PartialEq + use<> {
 
 /// The key of the set member that an operation inserts, if any. Entries that reference a set assume that it is
 /// complete.
-fn member(operation: &Operation) -> Option<Key> {
+fn set_member(operation: &Operation) -> Option<Key> {
     match operation {
         Operation::Put(Entry::Rule(key, _)) => Some(Key::Rule(*key)),
         Operation::Put(Entry::Route(key, _)) => Some(Key::Route(*key)),

@@ -16,20 +16,20 @@ pub(crate) const STATIONS: u8 = 4;
 pub(crate) const PORTS: [u16; 2] = [80, 443];
 
 /// An FDB entry: its segment, whether it is local, a contested address, whether it has a prefix, and its groups.
-type Sketch = (Option<usize>, bool, Option<u8>, bool, u8);
+type StationSpec = (Option<usize>, bool, Option<u8>, bool, u8);
 /// A rule: policy, version, is ingress, subject, peer, port, action.
-type RuleSketch = (u8, u16, bool, Option<u16>, u8, usize, u8);
+type RuleSpec = (u8, u16, bool, Option<u16>, u8, usize, u8);
 
 #[derive(Debug, Clone)]
-pub(crate) struct Domains {
+pub(crate) struct DomainSpec {
     allow: bool,
     networks: [bool; 2],
-    stations: Vec<Sketch>,
-    pub(super) rules: Vec<RuleSketch>,
+    stations: Vec<StationSpec>,
+    pub(super) rules: Vec<RuleSpec>,
     route: u8,
 }
 
-pub(crate) fn domains() -> impl Strategy<Value = Domains> {
+pub(crate) fn domains() -> impl Strategy<Value = DomainSpec> {
     let station = (
         proptest::option::weighted(0.8, 0..2_usize),
         any::<bool>(),
@@ -53,7 +53,7 @@ pub(crate) fn domains() -> impl Strategy<Value = Domains> {
         proptest::collection::vec(rule, 0..6),
         0..3_u8,
     )
-        .prop_map(|(allow, networks, stations, rules, route)| Domains {
+        .prop_map(|(allow, networks, stations, rules, route)| DomainSpec {
             allow,
             networks,
             stations,
@@ -63,10 +63,10 @@ pub(crate) fn domains() -> impl Strategy<Value = Domains> {
 }
 
 /// Takes each part from `a` or `b` according to `mask`, so that much of the domain stays unchanged.
-pub(crate) fn mixed(a: &Domains, b: &Domains, mask: u16) -> Domains {
+pub(crate) fn mixed(a: &DomainSpec, b: &DomainSpec, mask: u16) -> DomainSpec {
     let pick = |bit: usize| mask >> bit & 1 == 1;
     let stations = a.stations.iter().zip(&b.stations).enumerate();
-    Domains {
+    DomainSpec {
         allow: if pick(0) { b.allow } else { a.allow },
         networks: if pick(1) { b.networks } else { a.networks },
         stations: stations
@@ -87,7 +87,7 @@ fn mac(domain: u8, number: u8) -> Mac {
     Mac::try_from([2, 0, 0, 0, domain, number]).expect("a MAC address")
 }
 
-pub(crate) fn forwarding(name: &str, domain: u8, sketch: &Domains) -> Forwarding {
+pub(crate) fn forwarding(name: &str, domain: u8, sketch: &DomainSpec) -> Forwarding {
     let vni = |index: usize| Vni::try_from(u64::from(VNIS[index])).expect("a VNI");
     let mut wanted = Forwarding {
         domain: label(name),
@@ -191,7 +191,7 @@ fn add_station(
     }
 }
 
-fn rules(sketches: &[RuleSketch]) -> Vec<forwarding::Rule> {
+fn rules(sketches: &[RuleSpec]) -> Vec<forwarding::Rule> {
     let mut sketches = sketches.to_vec();
     sketches.sort_by_key(|(policy, version, ..)| (*policy, *version));
     let versions = |policy| {
@@ -202,7 +202,7 @@ fn rules(sketches: &[RuleSketch]) -> Vec<forwarding::Rule> {
             .max()
             .unwrap_or(0)
     };
-    let rule = |(policy, version, ingress, subject, peer, port, action): &RuleSketch| forwarding::Rule {
+    let rule = |(policy, version, ingress, subject, peer, port, action): &RuleSpec| forwarding::Rule {
         policy: label(&format!("p{policy}")),
         number: 0,
         version: *version,

@@ -11,38 +11,38 @@ use overlay::forwarding::{Forwarding, Location};
 use overlay::name::{DomainName, EndpointName};
 use proptest::prelude::*;
 
-use super::generators::{Domains, PORTS, STATIONS, VNIS, domains, forwarding, label, mixed};
+use super::generators::{DomainSpec, PORTS, STATIONS, VNIS, domains, forwarding, label, mixed};
 use crate::diff::installed::Installed;
 use crate::diff::*;
 use crate::host::incremental;
-use crate::lower::{Ground, Interface, Interfaces, Tunnels, keep_tunnels_of, lower, lower_some};
-use crate::table::ids::DomainNumbers;
-use crate::table::set_ids::Fresh;
+use crate::lower::{Inputs, Interface, Interfaces, Tunnels, keep_tunnels_of, lower, lower_incremental};
+use crate::table::ids::DomainIds;
+use crate::table::set_ids::SetIds;
 use crate::table::tables::{address, trie_length};
 
 /// The multicast destination of the simulated BUM frames.
-const GROUP: Address = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 224, 0, 0, 251];
+const MULTICAST: Address = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 224, 0, 0, 251];
 
 /// A simulated host with two domains that compete for the same VNIs.
-struct Machine {
+struct SimulatedHost {
     installed: Installed,
-    fresh: Fresh,
+    fresh: SetIds,
 }
 
-impl Machine {
+impl SimulatedHost {
     /// Plans a full update of one domain. Returns the operations and the domain's desired tables.
-    fn change(&mut self, domain: u8, name: &str, sketch: &Domains) -> (Vec<Operation>, Tables) {
+    fn plan_full(&mut self, domain: u8, name: &str, sketch: &DomainSpec) -> (Vec<Operation>, Tables) {
         let wanted = forwarding(name, domain, sketch);
         let first = u32::from(domain) * 100;
         let vnis = wanted.networks.values().map(|segment| segment.vni.get()).collect();
-        let mine = self.installed.tables().part(first, &vnis);
-        let mut tables = self.on(domain, &mine, |ground| lower(&wanted, ground));
+        let mine = self.installed.tables().domain_scope(first, &vnis);
+        let mut tables = self.with_inputs(domain, &mine, |inputs| lower(&wanted, inputs));
         keep_tunnels_of(&self.installed.tunnels_of_others(&mine), &mine, &mut tables);
         (diff(&mine, &tables), tables)
     }
 
     /// Plans an incremental update of one domain. Returns `None` if a full update is needed.
-    fn change_some(&mut self, domain: u8, before: &Forwarding, after: &Forwarding) -> Option<Vec<Operation>> {
+    fn plan_incremental(&mut self, domain: u8, before: &Forwarding, after: &Forwarding) -> Option<Vec<Operation>> {
         let first = u32::from(domain) * 100;
         let here = before
             .stations
@@ -51,19 +51,19 @@ impl Machine {
         let here = here.map(|(key, station)| (*key, station.clone())).collect();
         let change = change_between(before, after);
         let wanted = incremental::with_stations(&change, here);
-        let stations = incremental::concerned(&change, &wanted);
+        let stations = incremental::affected_stations(&change, &wanted);
         let installed = self.installed.clone();
-        let mine = installed.part_of(first, &wanted, &stations)?;
-        let tables = self.on(domain, &mine, |ground| {
-            lower_some(&wanted, change.previous_rules.as_deref(), ground)
+        let mine = installed.incremental_scope(first, &wanted, &stations)?;
+        let tables = self.with_inputs(domain, &mine, |inputs| {
+            lower_incremental(&wanted, change.previous_rules.as_deref(), inputs)
         })?;
         incremental::operations(&installed, &mine, tables, &stations)
     }
 
-    fn on<T>(&mut self, domain: u8, mine: &Tables, work: impl FnOnce(Ground<'_>) -> T) -> T {
+    fn with_inputs<T>(&mut self, domain: u8, mine: &Tables, work: impl FnOnce(Inputs<'_>) -> T) -> T {
         let first = u32::from(domain) * 100;
         let endpoints = (0..STATIONS).map(|n| (label(&format!("vm-{n}")), first + 1 + u32::from(n)));
-        let numbers = DomainNumbers {
+        let numbers = DomainIds {
             domain: first,
             endpoints: endpoints.collect(),
         };
@@ -80,13 +80,13 @@ impl Machine {
             hosts: [(NodeId::of_key(&[7; 32]), first)].into(),
             peers: [(first, peer(domain))].into(),
         };
-        work(Ground {
-            numbers: &numbers,
+        work(Inputs {
+            ids: &numbers,
             interfaces: &interfaces,
             tunnels: &tunnels,
             installed: mine,
-            everything: self.installed.tables(),
-            fresh: &mut self.fresh,
+            all_installed: self.installed.tables(),
+            set_ids: &mut self.fresh,
         })
     }
 }
@@ -140,7 +140,7 @@ fn peer(domain: u8) -> Peer {
 }
 
 /// Every address that the generators can assign.
-fn universe() -> Vec<Address> {
+fn all_addresses() -> Vec<Address> {
     let own = (0..STATIONS).map(|number| [10, 0, 0, number]);
     let shared = (0..2).map(|number| [10, 0, 1, number]);
     let prefixes = (0..STATIONS).map(|number| [10, 50, number, 9]);
@@ -178,7 +178,7 @@ struct End {
 fn ends(tables: &Tables) -> Vec<(End, Groups)> {
     let mut ends = Vec::new();
     for (vni, segment) in &tables.segments {
-        for address in universe() {
+        for address in all_addresses() {
             let Some(owner) = owner(tables, *vni, &address) else {
                 continue;
             };
@@ -207,7 +207,7 @@ fn ends(tables: &Tables) -> Vec<(End, Groups)> {
 }
 
 /// Whether the tables accept packets from this sender at all.
-fn sends(tables: &Tables, end: &End) -> bool {
+fn can_send(tables: &Tables, end: &End) -> bool {
     let key = StationKey {
         vni: end.vni,
         mac: end.mac,
@@ -225,7 +225,7 @@ fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
     let mut permitted = BTreeSet::new();
     let ends = ends(tables);
     for (source, source_groups) in &ends {
-        if !sends(tables, source) {
+        if !can_send(tables, source) {
             continue;
         }
         for (destination, groups) in &ends {
@@ -262,11 +262,11 @@ fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
 
 /// The BUM frames that are delivered, as sender, receiving endpoint and destination port. A sender never receives its
 /// own.
-fn heard(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
-    let mut heard = BTreeSet::new();
+fn bum_deliveries(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
+    let mut deliveries = BTreeSet::new();
     for (source, source_groups) in &ends(tables) {
         let segment = &tables.segments[&source.vni];
-        let Some(domain) = tables.domains.get(&segment.domain).filter(|_| sends(tables, source)) else {
+        let Some(domain) = tables.domains.get(&segment.domain).filter(|_| can_send(tables, source)) else {
             continue;
         };
         let key = StationKey {
@@ -282,15 +282,21 @@ fn heard(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
                 .get(&target.target)
                 .is_some_and(|port| port.vni == source.vni);
             for port in PORTS.iter().filter(|_| target.kind == FLOOD_PORT && receives) {
-                let leaves = evaluate(tables, domain, domain.egress, (source_groups, &[0; 4], &GROUP), *port);
+                let leaves = evaluate(
+                    tables,
+                    domain,
+                    domain.egress,
+                    (source_groups, &[0; 4], &MULTICAST),
+                    *port,
+                );
                 let from = (&target.groups, source_groups, &source.address);
                 if leaves && evaluate(tables, domain, domain.ingress, from, *port) {
-                    heard.insert((*source, target.endpoint, *port));
+                    deliveries.insert((*source, target.endpoint, *port));
                 }
             }
         }
     }
-    heard
+    deliveries
 }
 
 /// Whether a rule set allows a packet. `ends` holds the subject's groups, and the peer's groups and address.
@@ -325,10 +331,10 @@ fn evaluate(tables: &Tables, domain: &Domain, set: u32, ends: (&Groups, &Groups,
 }
 
 /// The flow cache generation counters that must be incremented because forwarding differs between the two tables.
-fn concerned(before: &Tables, after: &Tables) -> BTreeSet<u32> {
+fn affected_slots(before: &Tables, after: &Tables) -> BTreeSet<u32> {
     let mut slots = BTreeSet::new();
     for vni in VNIS {
-        for ip in universe() {
+        for ip in all_addresses() {
             let (old, new) = (owner(before, vni, &ip), owner(after, vni, &ip));
             if old != new {
                 slots.extend([old, new].iter().flatten().map(|owner| slot::station(vni, owner.mac)));
@@ -390,24 +396,24 @@ proptest! {
     fn intermediate_states_permit_no_extra_traffic_and_flows_are_invalidated(
         first in domains(), second in domains(), third in domains(), mask in any::<u16>(), who in 0..2_usize,
     ) {
-        let mut machine = Machine { installed: Installed::default(), fresh: Fresh::above(0) };
+        let mut machine = SimulatedHost { installed: Installed::default(), fresh: SetIds::above(0) };
         for ((number, name), sketch) in names().iter().zip([&first, &second]) {
-            let (operations, _) = machine.change(*number, name.as_str(), sketch);
-            operations.iter().for_each(|operation| machine.installed.note(operation));
+            let (operations, _) = machine.plan_full(*number, name.as_str(), sketch);
+            operations.iter().for_each(|operation| machine.installed.record(operation));
         }
         let base = [&first, &second][who];
         let (number, name) = &names()[who];
         let sketch = mixed(base, &third, mask);
         let before = machine.installed.tables().clone();
         let numbers_before: BTreeSet<u32> = before.rules.keys().chain(before.hops.keys()).map(|key| key.set).collect();
-        let (operations, wanted) = machine.change(*number, name.as_str(), &sketch);
+        let (operations, wanted) = machine.plan_full(*number, name.as_str(), &sketch);
 
         let mut steps = Vec::new();
         for operation in &operations {
-            machine.installed.note(operation);
+            machine.installed.record(operation);
             if !matches!(operation, Operation::Bump(_)) {
                 let tables = machine.installed.tables();
-                steps.push((operation, permitted(tables), heard(tables)));
+                steps.push((operation, permitted(tables), bum_deliveries(tables)));
             }
             if let Operation::Put(Entry::Rule(key, value)) = operation {
                 prop_assert!(before.rules.get(key).is_none_or(|old| old == value) && !numbers_before.contains(&key.set));
@@ -415,24 +421,24 @@ proptest! {
         }
         let after = machine.installed.tables();
         let ends: BTreeSet<_> = permitted(&before).union(&permitted(after)).copied().collect();
-        let hearers: BTreeSet<_> = heard(&before).union(&heard(after)).copied().collect();
-        for (operation, permitted, heard) in steps {
+        let hearers: BTreeSet<_> = bum_deliveries(&before).union(&bum_deliveries(after)).copied().collect();
+        for (operation, permitted, deliveries) in steps {
             let more: Vec<_> = permitted.difference(&ends).collect();
             prop_assert!(more.is_empty(), "{operation:?} of {operations:?} permits {more:?}");
-            let more: Vec<_> = heard.difference(&hearers).collect();
+            let more: Vec<_> = deliveries.difference(&hearers).collect();
             prop_assert!(more.is_empty(), "{operation:?} of {operations:?} delivers BUM frames {more:?}");
         }
 
         let vnis = wanted.segments.keys().copied().collect();
-        prop_assert_eq!(&after.part(u32::from(*number) * 100, &vnis), &wanted);
-        let (again, _) = machine.change(*number, name.as_str(), &sketch);
+        prop_assert_eq!(&after.domain_scope(u32::from(*number) * 100, &vnis), &wanted);
+        let (again, _) = machine.plan_full(*number, name.as_str(), &sketch);
         prop_assert_eq!(again, vec![]);
 
         let bumped: BTreeSet<u32> = operations.iter().filter_map(|o| match o {
             Operation::Bump(slot) => Some(*slot),
             _ => None,
         }).collect();
-        let needed = concerned(&before, machine.installed.tables());
+        let needed = affected_slots(&before, machine.installed.tables());
         prop_assert!(needed.is_subset(&bumped), "{needed:?} {bumped:?}");
         let bumps_last = operations.iter().skip_while(|o| !matches!(o, Operation::Bump(_)));
         prop_assert!(bumps_last.into_iter().all(|o| matches!(o, Operation::Bump(_))));
@@ -443,10 +449,10 @@ proptest! {
         first in domains(), second in domains(), third in domains(), mask in 0..16_u16, who in 0..2_usize,
         reorder_rules in any::<bool>(),
     ) {
-        let mut machine = Machine { installed: Installed::default(), fresh: Fresh::above(0) };
+        let mut machine = SimulatedHost { installed: Installed::default(), fresh: SetIds::above(0) };
         for ((number, name), sketch) in names().iter().zip([&first, &second]) {
-            let (operations, _) = machine.change(*number, name.as_str(), sketch);
-            operations.iter().for_each(|operation| machine.installed.note(operation));
+            let (operations, _) = machine.plan_full(*number, name.as_str(), sketch);
+            operations.iter().for_each(|operation| machine.installed.record(operation));
         }
         let base = [&first, &second][who];
         let (number, name) = &names()[who];
@@ -457,29 +463,29 @@ proptest! {
         }
         let [from, to] = [base, &sketch].map(|sketch| forwarding(name.as_str(), *number, sketch));
         let before = machine.installed.tables().clone();
-        let Some(operations) = machine.change_some(*number, &from, &to) else {
+        let Some(operations) = machine.plan_incremental(*number, &from, &to) else {
             return Err(TestCaseError::reject("the change needs a full update"));
         };
         let mut steps = Vec::new();
         for operation in &operations {
-            machine.installed.note(operation);
+            machine.installed.record(operation);
             let tables = machine.installed.tables();
-            steps.push((operation, permitted(tables), heard(tables)));
+            steps.push((operation, permitted(tables), bum_deliveries(tables)));
         }
         let after = machine.installed.tables().clone();
         let ends: BTreeSet<_> = permitted(&before).union(&permitted(&after)).copied().collect();
-        let hearers: BTreeSet<_> = heard(&before).union(&heard(&after)).copied().collect();
-        for (operation, permitted, heard) in steps {
+        let hearers: BTreeSet<_> = bum_deliveries(&before).union(&bum_deliveries(&after)).copied().collect();
+        for (operation, permitted, deliveries) in steps {
             prop_assert!(permitted.is_subset(&ends), "{operation:?} of {operations:?}");
-            prop_assert!(heard.is_subset(&hearers), "{operation:?} of {operations:?}");
+            prop_assert!(deliveries.is_subset(&hearers), "{operation:?} of {operations:?}");
         }
         let bumped: BTreeSet<u32> = operations.iter().filter_map(|o| match o {
             Operation::Bump(slot) => Some(*slot),
             _ => None,
         }).collect();
-        let needed = concerned(&before, &after);
+        let needed = affected_slots(&before, &after);
         prop_assert!(needed.is_subset(&bumped), "{needed:?} {bumped:?}");
-        let (left, _) = machine.change(*number, name.as_str(), &sketch);
+        let (left, _) = machine.plan_full(*number, name.as_str(), &sketch);
         prop_assert_eq!(left, vec![], "after {:?}", operations);
     }
 }

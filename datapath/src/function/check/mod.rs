@@ -32,9 +32,9 @@ const MAPS_MAX: usize = 8;
 /// Maximum total size of a function's maps, in bytes.
 const MEMORY_MAX: u64 = 16 << 20;
 /// Per-CPU values are counted for at most this many CPUs, so that a function that loads on one host loads on all.
-const CPUS: u64 = 16;
+const CPUS_MAX: u64 = 16;
 /// Kernel overhead per hash or trie element, in bytes.
-const ELEMENT: u64 = 64;
+const ELEMENT_OVERHEAD: u64 = 64;
 /// The permitted map flags: `BPF_F_NO_PREALLOC`, `BPF_F_RDONLY_PROG` and `BPF_F_MMAPABLE`.
 const MAP_FLAGS: u32 = 1 | 1 << 7 | 1 << 10;
 
@@ -55,8 +55,8 @@ pub(super) fn load(path: &Path) -> Result<Program, FunctionError> {
     load_object(&bytes, None)
         .map(|(program, _)| program)
         .map_err(|unfit| match unfit {
-            Unfit::Object(why) => FunctionError::Object { path, why },
-            Unfit::Refused(what) => FunctionError::Refused { path, what },
+            InvalidFunction::Object(why) => FunctionError::Object { path, why },
+            InvalidFunction::Refused(what) => FunctionError::Refused { path, what },
         })
 }
 
@@ -64,7 +64,7 @@ pub(super) fn load(path: &Path) -> Result<Program, FunctionError> {
 pub(super) fn load_object(
     bytes: &[u8],
     context: Option<&MapData>,
-) -> Result<(Program, BTreeMap<String, MapData>), Unfit> {
+) -> Result<(Program, BTreeMap<String, MapData>), InvalidFunction> {
     let (abi, most) = if context.is_some() {
         (Abi::Two, 4 * INSTRUCTIONS_MAX)
     } else {
@@ -72,10 +72,10 @@ pub(super) fn load_object(
     };
     // The parser and linker expect compiler output, and may panic on anything else.
     let built = panic::catch_unwind(|| build(bytes, context));
-    let (parsed, maps) = built.unwrap_or_else(|_| Err(Unfit::Object("it is damaged".into())))?;
+    let (parsed, maps) = built.unwrap_or_else(|_| Err(InvalidFunction::Object("it is damaged".into())))?;
     let entry = parsed.programs.values().next().map(aya_obj::Program::function_key);
     let function = entry.and_then(|key| parsed.functions.get(&key));
-    let function = function.ok_or_else(|| Unfit::Object("it has no entry point".into()))?;
+    let function = function.ok_or_else(|| InvalidFunction::Object("it has no entry point".into()))?;
     let own: BTreeSet<i32> = maps.values().map(|map| map.fd().as_fd().as_raw_fd()).collect();
     if function.instructions.len() > most {
         return Err(Refusal::Size {
@@ -96,7 +96,7 @@ pub(super) fn load_object(
 
 /// Why an object file is not a valid function.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidFunction {
     /// The file cannot be parsed or linked.
     #[error("{0}")]
     Object(String),
@@ -105,29 +105,29 @@ pub enum Unfit {
     Refused(Refusal),
 }
 
-impl From<String> for Unfit {
+impl From<String> for InvalidFunction {
     fn from(why: String) -> Self {
         Self::Object(why)
     }
 }
 
-impl From<Refusal> for Unfit {
+impl From<Refusal> for InvalidFunction {
     fn from(what: Refusal) -> Self {
         Self::Refused(what)
     }
 }
 
 /// The linked object and its maps. May panic if the file is damaged.
-fn build(bytes: &[u8], context: Option<&MapData>) -> Result<(Object, BTreeMap<String, MapData>), Unfit> {
+fn build(bytes: &[u8], context: Option<&MapData>) -> Result<(Object, BTreeMap<String, MapData>), InvalidFunction> {
     let mut object = parse(bytes)?;
     if !declares_licence(bytes) {
         return Err(Refusal::Licence.into());
     }
     check_functions(&object)?;
     // Packages of earlier releases were checked against their host's CPUs only.
-    let cpus = aya::util::nr_cpus().map_or(CPUS, |cpus| CPUS.min(cpus as u64));
+    let cpus = aya::util::nr_cpus().map_or(CPUS_MAX, |cpus| CPUS_MAX.min(cpus as u64));
     check_maps(&object, if context.is_some() { 2 * MAPS_MAX } else { MAPS_MAX }, cpus)?;
-    let mut maps = make_maps(&object)?;
+    let mut maps = create_maps(&object)?;
     if let Some((own, shared)) = maps.get_mut("fabric_context").zip(context) {
         let shared = shared
             .fd()
@@ -197,9 +197,9 @@ fn check_functions(object: &Object) -> Result<(), Refusal> {
 }
 
 /// Checks a package's maps against limits that do not depend on the host.
-pub fn check_portable(object: &[u8]) -> Result<(), Unfit> {
+pub fn check_portable(object: &[u8]) -> Result<(), InvalidFunction> {
     let parsed = panic::catch_unwind(|| parse(object)).unwrap_or_else(|_| Err("it is damaged".into()))?;
-    Ok(check_maps(&parsed, 2 * MAPS_MAX, CPUS)?)
+    Ok(check_maps(&parsed, 2 * MAPS_MAX, CPUS_MAX)?)
 }
 
 fn check_maps(object: &Object, most: usize, cpus: u64) -> Result<(), Refusal> {
@@ -231,11 +231,11 @@ fn check_maps(object: &Object, most: usize, cpus: u64) -> Result<(), Refusal> {
 
 fn memory(map: &Map, cpus: u64) -> u64 {
     let value = u64::from(map.value_size()).max(map.data().len() as u64);
-    let element = ELEMENT + u64::from(map.key_size()) + value.saturating_mul(cpus);
+    let element = ELEMENT_OVERHEAD + u64::from(map.key_size()) + value.saturating_mul(cpus);
     element.saturating_mul(map.max_entries().into())
 }
 
-fn make_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {
+fn create_maps(object: &Object) -> Result<BTreeMap<String, MapData>, String> {
     let mut made = BTreeMap::new();
     for (name, map) in &object.maps {
         let failed = |error: &dyn std::error::Error| format!("its map {name} cannot be made: {error}");

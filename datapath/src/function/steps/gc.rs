@@ -11,9 +11,9 @@ use crate::bpf::maps::state::MapState;
 use crate::error::Error;
 use crate::sys::bpf_syscall::Cursor;
 
-/// Each GC round scans `BATCH` entries of flow state. `REST` rounds are skipped between two full scans.
+/// Each GC round scans `BATCH` entries of flow state. `PAUSE_ROUNDS` rounds are skipped between two full scans.
 const BATCH: usize = 4096;
-const REST: u32 = 30;
+const PAUSE_ROUNDS: u32 = 30;
 
 impl Steps {
     /// Reserves the slots that are in use. Their steps keep running until their domain is applied and loads its own.
@@ -81,17 +81,17 @@ impl Steps {
 
     /// Removes the state of connections that have timed out. The datapath handles those that close.
     fn expire_flows(&mut self, maps: &Maps) -> Result<(), Error> {
-        if self.rest > 0 {
-            self.rest -= 1;
+        if self.gc_pause > 0 {
+            self.gc_pause -= 1;
             return Ok(());
         }
-        for (key, flow) in maps.step_flows.walk(&mut self.cursor, BATCH)? {
+        for (key, flow) in maps.step_flows.read_next(&mut self.cursor, BATCH)? {
             if maps.connections.get(&flow.connection)?.is_none() {
                 maps.step_flows.remove(&[key]).map_err(|stopped| stopped.error)?;
             }
         }
-        if self.cursor.is_over() {
-            (self.cursor, self.rest) = (Cursor::default(), REST);
+        if self.cursor.is_done() {
+            (self.cursor, self.gc_pause) = (Cursor::default(), PAUSE_ROUNDS);
         }
         Ok(())
     }

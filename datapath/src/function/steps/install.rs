@@ -61,7 +61,7 @@ impl Steps {
             installed.loaded = match self.load(call) {
                 Ok((program, counters)) => {
                     maps.step_programs
-                        .put(&[(installed.slot, program.number())])
+                        .put(&[(installed.slot, program.fd())])
                         .map_err(|stopped| stopped.error)?;
                     self.slots
                         .insert(installed.slot, maps.step_programs.get(&installed.slot)?);

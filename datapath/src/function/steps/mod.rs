@@ -31,7 +31,7 @@ use crate::bpf::maps::{Maps, shared};
 use crate::error::Error;
 use crate::lower::Interfaces;
 use crate::sys::bpf_syscall::Cursor;
-use crate::table::ids::DomainNumbers;
+use crate::table::ids::DomainIds;
 use crate::table::registry::Operation;
 
 /// Reads a package file, if this host has it.
@@ -53,7 +53,7 @@ pub(crate) struct Steps {
     probe_socket: Option<OwnedFd>,
     /// The position of the GC in `STEP_FLOWS`.
     cursor: Cursor,
-    rest: u32,
+    gc_pause: u32,
 }
 
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Steps {
             counts: shared(ebpf, "STEP_COUNTS")?,
             probe_socket: None,
             cursor: Cursor::default(),
-            rest: 0,
+            gc_pause: 0,
         };
         steps.read_back(maps)?;
         Ok(steps)
@@ -86,7 +86,7 @@ impl Steps {
         &mut self,
         state: &mut MapState,
         wanted: &Forwarding,
-        numbers: &DomainNumbers,
+        numbers: &DomainIds,
         interfaces: &Interfaces,
     ) -> Result<(), Error> {
         let ports = wanted.ports.iter().filter(|(name, _)| interfaces.contains_key(*name));
@@ -133,7 +133,7 @@ impl Steps {
                 .iter()
                 .copied(),
         );
-        state.obey(&[Operation::Bump(slot::domain(domain))])?;
+        state.apply(&[Operation::Bump(slot::domain(domain))])?;
         stopped.map_or(Ok(()), |it| Err(it.error))
     }
 

@@ -16,9 +16,9 @@ pub(super) struct Announcer {
     /// The rounds that are left of each address's burst.
     bursts: BTreeMap<IpAddr, u32>,
     /// The next address's position in the pass.
-    turn: usize,
+    position: usize,
     /// The announcements that are left at the faster pace.
-    hurried: usize,
+    fast_left: usize,
 }
 
 impl Announcer {
@@ -35,17 +35,17 @@ impl Announcer {
             *left = left.saturating_sub(1);
         }
         if due.len() > PACE {
-            self.hurried = 2 * addresses.len();
+            self.fast_left = 2 * addresses.len();
             return due;
         }
-        let (count, length) = match self.hurried {
+        let (count, length) = match self.fast_left {
             0 => (1, addresses.len().max(PERIOD)),
             _ => (PACE, addresses.len().max(1)),
         };
-        self.hurried = self.hurried.saturating_sub(count);
+        self.fast_left = self.fast_left.saturating_sub(count);
         for _ in 0..count {
-            self.turn = (self.turn + 1) % length;
-            due.extend(addresses.iter().nth(self.turn));
+            self.position = (self.position + 1) % length;
+            due.extend(addresses.iter().nth(self.position));
         }
         due
     }

@@ -19,13 +19,13 @@ use overlay::fact::Vtep;
 
 use self::election::Readiness;
 use self::neighbours::OnLinkMap;
-use self::uplink::Watched;
+use self::uplink::UplinkMonitor;
 use super::probe::Request;
 use super::probe::sockets::Sockets;
 use crate::bpf::maps::elements;
 use crate::error::Error;
-use crate::lower::Local;
-use crate::sys::bpf_syscall::Elements;
+use crate::lower::LocalVtep;
+use crate::sys::bpf_syscall::MapHandle;
 use crate::sys::netlink::Netlink;
 use crate::table::tables::address;
 
@@ -63,18 +63,18 @@ pub struct UplinkStatus {
 /// Probes gateway nodes and next hops, and announces external addresses.
 #[derive(Debug)]
 pub struct GatewayMonitor {
-    local: Local,
+    local: LocalVtep,
     netlink: Netlink,
     sockets: Sockets,
-    replies: Elements<ReadinessKey, u32>,
-    installed: Elements<u64, Uplink>,
+    replies: MapHandle<ReadinessKey, u32>,
+    installed: MapHandle<u64, Uplink>,
     on_link: OnLinkMap,
-    watched: BTreeMap<u64, Watched>,
+    watched: BTreeMap<u64, UplinkMonitor>,
     rounds: u64,
 }
 
 impl GatewayMonitor {
-    pub(crate) fn open(ebpf: &Ebpf, local: Local) -> Result<Self, Error> {
+    pub(crate) fn open(ebpf: &Ebpf, local: LocalVtep) -> Result<Self, Error> {
         Ok(Self {
             local,
             netlink: Netlink::connect()?,
@@ -119,7 +119,10 @@ impl GatewayMonitor {
                 })
             });
             let (nodes, installed) = (Vec::from_iter(nodes), self.installed.get(&id)?);
-            let watched = self.watched.entry(id).or_insert_with(|| Watched::new(id, installed));
+            let watched = self
+                .watched
+                .entry(id)
+                .or_insert_with(|| UplinkMonitor::new(id, installed));
             watched.observe(&nodes, reply([0; 16]).is_some());
             statuses.insert(id, watched.decide(&self.netlink, wanted, drained).await);
             watched.resolve_neighbours(&self.on_link)?;

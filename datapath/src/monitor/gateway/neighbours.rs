@@ -10,7 +10,7 @@ use datapath_common::gateway::OnLink;
 use super::election::MISSES;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::seconds;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 use crate::table::tables::ip;
 
 /// Rounds until the next probe: after a reply, and after one or more lost probes.
@@ -22,7 +22,7 @@ const ABSENT: u64 = 600;
 const UNUSED: u32 = 600;
 const PROBES_PER_ROUND: usize = 2;
 
-pub(super) type OnLinkMap = Elements<NeighbourKey, OnLink>;
+pub(super) type OnLinkMap = MapHandle<NeighbourKey, OnLink>;
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Probing {
@@ -49,7 +49,7 @@ impl Neighbours {
         &mut self,
         map: &OnLinkMap,
         ifindex: u32,
-        heard: &BTreeMap<IpAddr, [u8; 6]>,
+        learned: &BTreeMap<IpAddr, [u8; 6]>,
     ) -> Result<Vec<Probe>, Error> {
         let entries = map.read_all()?.into_iter().filter(|(key, _)| key.vni == ifindex);
         let (unused, entries): (Vec<_>, Vec<_>) = entries.partition(|(_, it)| elapsed(it.used, seconds()) >= UNUSED);
@@ -58,7 +58,7 @@ impl Neighbours {
         for (key, entry) in entries {
             let (address, mut mac) = (ip(key.address), entry.mac);
             let mut probing = before.get(&address).copied().unwrap_or_default();
-            if let Some(current) = heard.get(&address) {
+            if let Some(current) = learned.get(&address) {
                 (mac, probing.due, probing.unanswered) = (*current, self.round + CONFIRMED, 0);
             } else if probing.due <= self.round && probing.unanswered == MISSES {
                 (mac, probing.due, probing.unanswered) = ([0; 6], self.round + ABSENT, 0);

@@ -32,7 +32,7 @@ pub(super) struct GatewayNode {
     /// Rounds since the interface was opened.
     rounds: u32,
     /// The neighbours that sent ARP or answered ND in the last round.
-    heard: BTreeMap<IpAddr, [u8; 6]>,
+    learned: BTreeMap<IpAddr, [u8; 6]>,
     announcer: Announcer,
     neighbours: Neighbours,
 }
@@ -50,8 +50,8 @@ impl GatewayNode {
         };
         let mut families = BTreeSet::new();
         let replies = segment.replies();
-        self.heard = segment.requesters();
-        self.heard.extend(&replies);
+        self.learned = segment.requesters();
+        self.learned.extend(&replies);
         for address in &wanted.next_hops {
             let hop = self.hops.entry(*address).or_default();
             hop.update(replies.get(address).copied());
@@ -90,7 +90,7 @@ impl GatewayNode {
 
     pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
         let Some(segment) = &self.segment else { return Ok(()) };
-        for Probe { address, mac } in self.neighbours.round(map, segment.ifindex, &self.heard)? {
+        for Probe { address, mac } in self.neighbours.round(map, segment.ifindex, &self.learned)? {
             segment.probe(address, mac, self.ipv4.or_else(|| self.nearest(address)));
         }
         Ok(())
@@ -114,7 +114,7 @@ impl GatewayNode {
         let link = netlink
             .link_named(&wanted.interface)
             .await
-            .map_err(|error| format!("cannot be read: {}", error.words()))?;
+            .map_err(|error| format!("cannot be read: {}", error.with_causes()))?;
         let known = self.segment.take();
         let link = link.ok_or("does not exist")?;
         let mac = Mac::try_from(link.mac).map_err(|_| "is not Ethernet")?;

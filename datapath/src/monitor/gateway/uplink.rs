@@ -23,7 +23,7 @@ const UNKNOWN: Uplink = Uplink {
 };
 
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct UplinkMonitor {
     id: u64,
     election: Election,
     node: GatewayNode,
@@ -34,7 +34,7 @@ pub(super) struct Watched {
     status: UplinkStatus,
 }
 
-impl Watched {
+impl UplinkMonitor {
     pub(super) fn new(id: u64, installed: Option<Uplink>) -> Self {
         let uplink = installed.unwrap_or(UNKNOWN);
         Self {

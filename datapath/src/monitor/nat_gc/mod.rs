@@ -25,7 +25,7 @@ use crate::bpf::maps::elements;
 use crate::bpf::service::{PortId, ServiceSender};
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 
 pub(crate) const TCP: u32 = 6;
 /// The VNI that marks a translation as imported from another host.
@@ -54,14 +54,14 @@ struct Programmed {
 /// Handles of the translation maps.
 #[derive(Debug)]
 pub struct NatTables {
-    translations: Elements<ConnectionKey, Translation>,
-    half_open: Elements<ConnectionKey, Translation>,
+    translations: MapHandle<ConnectionKey, Translation>,
+    half_open: MapHandle<ConnectionKey, Translation>,
     /// The conntrack maps. `CONNECTIONS` is last, because the datapath promotes entries to it from the other two.
-    connections: [Elements<ConnectionKey, Connection>; 3],
-    choices: Elements<ConnectionKey, Choice>,
-    station_choices: Elements<ConnectionKey, StationChoice>,
-    pressure: Elements<BlockKey, u32>,
-    hold: Elements<BlockKey, u32>,
+    connections: [MapHandle<ConnectionKey, Connection>; 3],
+    choices: MapHandle<ConnectionKey, Choice>,
+    station_choices: MapHandle<ConnectionKey, StationChoice>,
+    pressure: MapHandle<BlockKey, u32>,
+    hold: MapHandle<BlockKey, u32>,
     tickler: Tickler,
     edges: SharedEdges,
     /// The gateway and load balancer configuration at the last two ticks, oldest first.
@@ -70,7 +70,7 @@ pub struct NatTables {
 
 impl SharedEdges {
     pub(crate) fn set(&self, local: &Arc<LocalEdge>) {
-        let (Programmed { edges, emptied }, domain) = (&mut *lock(&self.0), local.numbers.domain);
+        let (Programmed { edges, emptied }, domain) = (&mut *lock(&self.0), local.ids.domain);
         if !local.edge.is_empty() {
             edges.insert(domain, local.clone());
             emptied.remove(&domain);

@@ -17,8 +17,8 @@ use super::targets::Targets;
 use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workload_of};
 use crate::bpf::service::PortId;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::{is_over, milliseconds, seconds};
-use crate::sys::bpf_syscall::{Cursor, Elements};
+use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
+use crate::sys::bpf_syscall::{Cursor, MapHandle};
 use crate::table::tables::ip;
 
 /// Entries per system call.
@@ -33,7 +33,7 @@ const LAST_TICKLE: u32 = FIRST_TICKLE + 3;
 /// The seconds for which imported translations wait for their endpoint to be attached here.
 const ARRIVAL_TIME: u32 = 15;
 
-type Map<V> = Elements<ConnectionKey, V>;
+type Map<V> = MapHandle<ConnectionKey, V>;
 
 pub(super) struct Sweep<'a> {
     tables: &'a NatTables,
@@ -132,7 +132,7 @@ impl<'a> Sweep<'a> {
     fn state(&self, tuple: &ConnectionKey, permanent: bool) -> Result<Option<State>, Error> {
         let all = &self.tables.connections;
         for map in all.last().filter(|_| permanent).into_iter().chain(all) {
-            if let Some(connection) = map.get(tuple)?.filter(|it| !is_over(*it, seconds())) {
+            if let Some(connection) = map.get(tuple)?.filter(|it| !is_expired(*it, seconds())) {
                 return Ok(State::from_number(connection.state));
             }
         }
@@ -246,8 +246,8 @@ fn flagged(entry: Translation, flag: u32) -> Translation {
 
 fn each<V: Pod>(map: &Map<V>, mut visit: impl FnMut(ConnectionKey, V) -> Result<(), Error>) -> Result<(), Error> {
     let mut cursor = Cursor::default();
-    while !cursor.is_over() {
-        map.walk(&mut cursor, BATCH)?
+    while !cursor.is_done() {
+        map.read_next(&mut cursor, BATCH)?
             .into_iter()
             .try_for_each(|(key, value)| visit(key, value))?;
     }

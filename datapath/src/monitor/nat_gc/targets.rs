@@ -59,7 +59,7 @@ impl Targets {
             targets.stations.insert(station);
             targets.workloads.extend(member.addresses.iter().map(|inner| {
                 let workload = Workload {
-                    endpoint: local.numbers.endpoints.get(name).copied(),
+                    endpoint: local.ids.endpoints.get(name).copied(),
                     mac: station.mac,
                     router_mac: local
                         .segments
@@ -144,7 +144,7 @@ fn remote_addresses(local: &LocalEdge) -> HashSet<Address> {
     let addresses = |here: bool| {
         let members = local.edge.members.iter();
         members
-            .filter(move |(name, _)| local.numbers.endpoints.contains_key(*name) == here)
+            .filter(move |(name, _)| local.ids.endpoints.contains_key(*name) == here)
             .flat_map(|(_, member)| member.addresses.iter().copied())
     };
     // Endpoints on several hosts may share an address.

@@ -13,7 +13,7 @@ use super::targets::Workload;
 use crate::bpf::maps::elements;
 use crate::bpf::service::{PortId, ServiceSender, packet_socket, send_frame};
 use crate::error::Error;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 use crate::table::tables::ip;
 
 const TTL: u8 = 64;
@@ -22,8 +22,8 @@ const TTL: u8 = 64;
 pub(super) struct Tickler {
     pub(super) sender: ServiceSender,
     outside: OwnedFd,
-    uplinks: Elements<u64, Uplink>,
-    on_link: Elements<NeighbourKey, OnLink>,
+    uplinks: MapHandle<u64, Uplink>,
+    on_link: MapHandle<NeighbourKey, OnLink>,
 }
 
 impl Tickler {

@@ -9,7 +9,7 @@ use datapath_common::observe::FlowEvent;
 use super::record::{Clock, as_initiated, matches};
 use super::{Observed, Outcome};
 use crate::bpf::maps::shared;
-use crate::bpf::punt::again;
+use crate::bpf::punt::reopen_map;
 use crate::error::Error;
 
 /// The reader of flow log events. The datapath sends no wakeups, so poll it.
@@ -20,7 +20,7 @@ pub struct FlowEvents {
 
 impl FlowEvents {
     pub(crate) fn open(ebpf: &Ebpf) -> Result<Self, Error> {
-        let ring = RingBuf::try_from(again(ebpf, "FLOW_EVENTS")?).map_err(Error::map("open", "FLOW_EVENTS"))?;
+        let ring = RingBuf::try_from(reopen_map(ebpf, "FLOW_EVENTS")?).map_err(Error::map("open", "FLOW_EVENTS"))?;
         Ok(Self {
             ring,
             lost: shared(ebpf, "EVENTS_LOST")?,

@@ -17,23 +17,23 @@ pub use self::events::FlowEvents;
 use self::record::{Clock, tuple};
 pub use self::record::{Observed, Outcome, RuleMatch};
 pub use self::trace::LiveTrace;
-use super::conntrack_gc::{is_over, seconds};
+use super::conntrack_gc::{is_expired, seconds};
 use super::nat_gc::connection_of;
 use crate::bpf::maps::elements;
 use crate::error::Error;
-use crate::sys::bpf_syscall::Elements;
+use crate::sys::bpf_syscall::MapHandle;
 
 /// Handles of the maps.
 #[derive(Debug)]
 pub struct Observer {
     /// The conntrack maps, in the order in which the datapath promotes entries, so that a scan misses none.
-    conntrack: [Elements<ConnectionKey, Connection>; 3],
-    translations: [Elements<ConnectionKey, Translation>; 2],
-    flows: Elements<FlowKey, Flow>,
-    drops: Elements<SampleKey, Sample>,
-    filters: Elements<ConnectionKey, u32>,
-    traced: Elements<SampleKey, Sample>,
-    peers: Elements<u32, Peer>,
+    conntrack: [MapHandle<ConnectionKey, Connection>; 3],
+    translations: [MapHandle<ConnectionKey, Translation>; 2],
+    flows: MapHandle<FlowKey, Flow>,
+    drops: MapHandle<SampleKey, Sample>,
+    filters: MapHandle<ConnectionKey, u32>,
+    traced: MapHandle<SampleKey, Sample>,
+    peers: MapHandle<u32, Peer>,
 }
 
 type Connections = HashMap<(u32, Tuple), Observed>;
@@ -72,7 +72,8 @@ impl Observer {
                 let long_reset =
                     entry.state == State::Reset as u32 && elapsed(entry.seen, now) > State::Closed.timeout();
                 let is_expectation = key.destination == [0; 16];
-                if domain.is_none_or(|it| it == key.domain) && !is_over(entry, now) && !long_reset && !is_expectation {
+                if domain.is_none_or(|it| it == key.domain) && !is_expired(entry, now) && !long_reset && !is_expectation
+                {
                     let time =
                         clock.millis(u64::from(now) * 1_000_000_000) - u64::from(elapsed(entry.seen, now)) * 1000;
                     found.insert(

@@ -5,7 +5,7 @@ use std::ops::BitOrAssign;
 
 /// The number and size of a test's segments. With all headers, each fits the minimum IPv6 MTU.
 pub(super) const SEGMENTS: usize = 8;
-pub(super) const SEGMENT: usize = 1000;
+pub(super) const SEGMENT_SIZE: usize = 1000;
 /// The bitmap of all segments.
 pub(super) const ALL: u8 = u8::MAX;
 
@@ -15,11 +15,11 @@ const _: () = assert!(SEGMENTS == ALL.count_ones() as usize);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part<'a> {
     /// It belongs to the GSO packet.
-    pub(super) large: bool,
+    pub(super) gso: bool,
     /// Its byte offset in the test stream.
     pub(super) sequence: u32,
     /// Its lengths and checksums are valid.
-    pub(super) sound: bool,
+    pub(super) valid: bool,
     pub(super) payload: &'a [u8],
 }
 
@@ -29,16 +29,16 @@ pub(super) struct Arrived {
     /// The segments that were sent individually.
     pub(super) single: u8,
     /// The segments of the GSO packet.
-    pub(super) large: u8,
+    pub(super) gso: u8,
     /// The number of frames from the GSO packet that had a wrong length, checksum or payload.
     pub(super) wrong: u8,
 }
 
 impl Arrived {
     pub(super) fn add(&mut self, part: Part<'_>) {
-        let segments = if part.sound { segments(&part) } else { None };
-        match (segments, part.large) {
-            (Some(segments), true) => self.large |= segments,
+        let segments = if part.valid { segments(&part) } else { None };
+        match (segments, part.gso) {
+            (Some(segments), true) => self.gso |= segments,
             (Some(segments), false) => self.single |= segments,
             (None, true) => self.wrong = self.wrong.saturating_add(1),
             (None, false) => {}
@@ -49,14 +49,14 @@ impl Arrived {
 impl BitOrAssign for Arrived {
     fn bitor_assign(&mut self, more: Self) {
         self.single |= more.single;
-        self.large |= more.large;
+        self.gso |= more.gso;
         self.wrong = self.wrong.saturating_add(more.wrong);
     }
 }
 
 impl fmt::Display for Arrived {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {SEGMENTS} segments arrived", self.large.count_ones())?;
+        write!(f, "{} of {SEGMENTS} segments arrived", self.gso.count_ones())?;
         match self.wrong {
             0 => Ok(()),
             wrong => write!(f, ", {wrong} were wrong"),
@@ -73,13 +73,13 @@ pub(super) fn byte(place: usize) -> u8 {
 fn segments(part: &Part<'_>) -> Option<u8> {
     let start = usize::try_from(part.sequence).ok()?;
     let end = start.checked_add(part.payload.len())?;
-    let fits = start < end && end <= SEGMENTS * SEGMENT && start % SEGMENT == 0 && end % SEGMENT == 0;
+    let fits = start < end && end <= SEGMENTS * SEGMENT_SIZE && start % SEGMENT_SIZE == 0 && end % SEGMENT_SIZE == 0;
     let as_sent = || {
         (start..end)
             .zip(part.payload)
             .all(|(place, found)| byte(place) == *found)
     };
-    (fits && as_sent()).then(|| (start / SEGMENT..end / SEGMENT).fold(0, |bits, segment| bits | 1 << segment))
+    (fits && as_sent()).then(|| (start / SEGMENT_SIZE..end / SEGMENT_SIZE).fold(0, |bits, segment| bits | 1 << segment))
 }
 
 #[cfg(test)]
@@ -95,19 +95,19 @@ mod tests {
         for pieces in [&[0, 8][..], &[0, 1, 2, 3, 4, 5, 6, 7, 8], &[0, 3, 8]] {
             let mut arrived = Arrived::default();
             for piece in pieces.windows(2) {
-                let (from, to) = (piece[0] * SEGMENT, piece[1] * SEGMENT);
+                let (from, to) = (piece[0] * SEGMENT_SIZE, piece[1] * SEGMENT_SIZE);
                 for large in [false, true] {
                     arrived.add(Part {
-                        large,
+                        gso: large,
                         sequence: from as u32,
-                        sound: true,
+                        valid: true,
                         payload: &bytes(from, to),
                     });
                 }
             }
             let all = Arrived {
                 single: ALL,
-                large: ALL,
+                gso: ALL,
                 wrong: 0,
             };
             assert_eq!(arrived, all, "{pieces:?}");
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn corrupted_segments_are_counted_as_wrong() {
-        let (first, second) = (bytes(0, SEGMENT), bytes(SEGMENT, 2 * SEGMENT));
+        let (first, second) = (bytes(0, SEGMENT_SIZE), bytes(SEGMENT_SIZE, 2 * SEGMENT_SIZE));
         let mut damaged = first.clone();
         damaged[500] ^= 1;
         let table: [(&str, u32, bool, &[u8]); 8] = [
@@ -132,12 +132,12 @@ mod tests {
         for (what, sequence, sound, payload) in table {
             let mut arrived = Arrived::default();
             arrived.add(Part {
-                large: true,
+                gso: true,
                 sequence,
-                sound,
+                valid: sound,
                 payload,
             });
-            assert_eq!((arrived.large, arrived.wrong), (0, 1), "{what}");
+            assert_eq!((arrived.gso, arrived.wrong), (0, 1), "{what}");
         }
     }
 }

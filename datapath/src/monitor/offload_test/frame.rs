@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use datapath_common::checksum::folded;
 use datapath_common::probe::{PROBE_MAC, PROBE_MAGIC};
 
-use super::arrived::{Arrived, Part, SEGMENT, SEGMENTS, byte};
+use super::arrived::{Arrived, Part, SEGMENT_SIZE, SEGMENTS, byte};
 
 /// Source and destination.
 pub(super) type Ends = (IpAddr, IpAddr);
@@ -33,7 +33,7 @@ pub(super) type Ends = (IpAddr, IpAddr);
 const TEST: u16 = 1;
 const ANSWER: u16 = 2;
 /// The bit of the acknowledgement number that marks the GSO packet and its segments.
-const LARGE: u32 = 1 << 31;
+const GSO_BIT: u32 = 1 << 31;
 
 /// The size of `struct virtio_net_hdr`, its flags and its GSO types.
 const VIRTIO: usize = 10;
@@ -50,13 +50,13 @@ const TCP: usize = 20;
 const CHECKSUM: usize = 16;
 const PROTOCOL: u8 = 6;
 
-/// Matches answers to their test. It uses all bits of the acknowledgement number except [`LARGE`].
+/// Matches answers to their test. It uses all bits of the acknowledgement number except [`GSO_BIT`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Nonce(u32);
 
 impl Nonce {
     pub(super) fn of(bits: u32) -> Self {
-        Self(bits & !LARGE)
+        Self(bits & !GSO_BIT)
     }
 }
 
@@ -64,7 +64,7 @@ impl Nonce {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Single,
-    Large,
+    Gso,
     Answer,
 }
 
@@ -77,19 +77,19 @@ pub(super) enum Message<'a> {
 
 /// All frames of a test: the individual segments, then the same bytes as one GSO packet.
 pub(super) fn test(ends: Ends, nonce: Nonce) -> Vec<Vec<u8>> {
-    let stream: Vec<u8> = (0..SEGMENTS * SEGMENT).map(byte).collect();
-    let segments = stream.chunks(SEGMENT).enumerate();
+    let stream: Vec<u8> = (0..SEGMENTS * SEGMENT_SIZE).map(byte).collect();
+    let segments = stream.chunks(SEGMENT_SIZE).enumerate();
     let mut frames: Vec<_> = segments
-        .map(|(number, segment)| write(ends, Kind::Single, (number * SEGMENT) as u32, nonce, segment))
+        .map(|(number, segment)| write(ends, Kind::Single, (number * SEGMENT_SIZE) as u32, nonce, segment))
         .collect();
-    frames.push(write(ends, Kind::Large, 0, nonce, &stream));
+    frames.push(write(ends, Kind::Gso, 0, nonce, &stream));
     frames
 }
 
 /// The answer to a test.
 pub(super) fn answer(ends: Ends, nonce: Nonce, arrived: Arrived) -> Vec<u8> {
-    let said = [arrived.single, arrived.large, arrived.wrong];
-    write(ends, Kind::Answer, 0, nonce, &said)
+    let payload = [arrived.single, arrived.gso, arrived.wrong];
+    write(ends, Kind::Answer, 0, nonce, &payload)
 }
 
 /// Decodes a frame into its addresses, nonce and message. Returns `None` if it is not a test frame.
@@ -115,12 +115,16 @@ pub(super) fn read(bytes: &[u8]) -> Option<(Ends, Nonce, Message<'_>)> {
     let sound = sound && is_whole && (checked || folded(pseudo(ends, segment.len()) + sum(segment)) == 0);
     let message = match (half(2), payload) {
         (TEST, _) => Message::Part(Part {
-            large: word(8) & LARGE != 0,
+            gso: word(8) & GSO_BIT != 0,
             sequence: word(4),
-            sound,
+            valid: sound,
             payload,
         }),
-        (ANSWER, &[single, large, wrong, ..]) if sound => Message::Answer(Arrived { single, large, wrong }),
+        (ANSWER, &[single, large, wrong, ..]) if sound => Message::Answer(Arrived {
+            single,
+            gso: large,
+            wrong,
+        }),
         _ => return None,
     };
     Some((ends, Nonce::of(word(8)), message))
@@ -159,7 +163,7 @@ fn ipv6(packet: &[u8]) -> Option<Packet<'_>> {
 fn write(ends: Ends, kind: Kind, sequence: u32, nonce: Nonce, payload: &[u8]) -> Vec<u8> {
     let (port, acknowledgement) = match kind {
         Kind::Single => (TEST, nonce.0),
-        Kind::Large => (TEST, nonce.0 | LARGE),
+        Kind::Gso => (TEST, nonce.0 | GSO_BIT),
         Kind::Answer => (ANSWER, nonce.0),
     };
     let length = TCP + payload.len();
@@ -171,7 +175,7 @@ fn write(ends: Ends, kind: Kind, sequence: u32, nonce: Nonce, payload: &[u8]) ->
     // Data offset 5 and the ACK flag, then window, checksum and urgent pointer.
     segment.extend([0x50, 0x10, 0xff, 0xff, 0, 0, 0, 0]);
     segment.extend(payload);
-    let is_large = kind == Kind::Large;
+    let is_large = kind == Kind::Gso;
     let checksum = if is_large {
         !folded(pseudo(ends, length))
     } else {
@@ -194,7 +198,7 @@ fn virtio(v4: bool, large: bool, ip: usize) -> [u8; VIRTIO] {
     if large {
         (header[0], header[1]) = (NEEDS_CHECKSUM, if v4 { TCP4 } else { TCP6 });
         let start = ETHERNET + ip;
-        for (at, number) in [(2, start + TCP), (4, SEGMENT), (6, start), (8, CHECKSUM)] {
+        for (at, number) in [(2, start + TCP), (4, SEGMENT_SIZE), (6, start), (8, CHECKSUM)] {
             header[at..at + 2].copy_from_slice(&(number as u16).to_ne_bytes());
         }
     }
@@ -287,7 +291,7 @@ mod tests {
                 };
                 assert_eq!(checksum.expect("compute the checksum"), header.checksum);
                 assert_eq!(header.acknowledgment_number, NONCE.0);
-                assert_eq!(header.sequence_number as usize, number % SEGMENTS * SEGMENT);
+                assert_eq!(header.sequence_number as usize, number % SEGMENTS * SEGMENT_SIZE);
             }
         }
     }
@@ -310,7 +314,7 @@ mod tests {
             let (ports, acknowledged): (Vec<_>, Vec<_>) = headers.unzip();
             assert_eq!(ports, [(PROBE_MAGIC, TEST); SEGMENTS + 1]);
             let (singles, large) = acknowledged.split_at(SEGMENTS);
-            assert_eq!((singles, large), (&[NONCE.0; SEGMENTS][..], &[NONCE.0 | LARGE][..]));
+            assert_eq!((singles, large), (&[NONCE.0; SEGMENTS][..], &[NONCE.0 | GSO_BIT][..]));
         }
     }
 
@@ -327,7 +331,7 @@ mod tests {
             }
             let all = Arrived {
                 single: ALL,
-                large: ALL,
+                gso: ALL,
                 wrong: 0,
             };
             assert_eq!(arrived, all);
@@ -345,7 +349,7 @@ mod tests {
             let last = frame.len() - 1;
             frame[last] ^= 1;
             let sound = |frame: &[u8]| match read(frame) {
-                Some((.., Message::Part(part))) => part.sound,
+                Some((.., Message::Part(part))) => part.valid,
                 other => panic!("{other:?}"),
             };
             assert!(!sound(&frame));

@@ -38,12 +38,12 @@ use overlay::object::domain::Encapsulation;
 use tracing::{info, warn};
 
 use self::arrived::Arrived;
-use self::asker::{Asker, Broken, Way};
+use self::asker::{EgressPath, Failure, Scheduler};
 use self::frame::{Ends, Message, Nonce};
-use self::wire::Wire;
-use super::poll::Observed;
+use self::wire::Sockets;
+use super::poll::HostState;
 use super::selftest::SelfTest;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::sys::netlink::Link;
 use crate::table::tables::ip;
 
@@ -52,43 +52,43 @@ const FRAMES: usize = 1024;
 
 /// Runs this host's offload tests and answers those of its peers.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
-    wire: Option<Wire>,
-    asker: Asker,
+pub(crate) struct OffloadTest {
+    sockets: Option<Sockets>,
+    scheduler: Scheduler,
     /// The problems that were last reported.
     problems: Vec<String>,
 }
 
-impl Streams {
+impl OffloadTest {
     /// Adds the offload test's results to the self-test status.
-    pub(crate) fn adds_to(&self, mut test: SelfTest) -> SelfTest {
+    pub(crate) fn add_to(&self, mut test: SelfTest) -> SelfTest {
         test.problems.extend_from_slice(&self.problems);
-        test.reached.extend(self.asker.reached());
+        test.reached.extend(self.scheduler.reached());
         test
     }
 
     /// Answers received tests and starts a new one if it is due. `hosts` lists the peers with their egress paths. Fails
     /// if the packet sockets cannot be opened.
-    fn look(
+    fn exchange(
         &mut self,
         device: u32,
-        local: &Local,
-        hosts: impl Iterator<Item = (Way, IpAddr)> + Clone,
+        local: &LocalVtep,
+        hosts: impl Iterator<Item = (EgressPath, IpAddr)> + Clone,
     ) -> io::Result<()> {
-        let is_open = self.wire.as_ref().is_some_and(|wire| wire.device() == device);
+        let is_open = self.sockets.as_ref().is_some_and(|wire| wire.device() == device);
         if !is_open {
             // Start over if the tunnel device was replaced.
-            (self.wire, self.asker) = (None, Asker::default());
+            (self.sockets, self.scheduler) = (None, Scheduler::default());
         }
-        let wire = match &mut self.wire {
+        let wire = match &mut self.sockets {
             Some(wire) => wire,
-            none => none.insert(Wire::open(device)?),
+            none => none.insert(Sockets::open(device)?),
         };
         let own = |v4: bool| local.addresses().find(|address| address.is_ipv4() == v4);
-        for (ends, arrived) in hear(wire, &mut self.asker, own) {
+        for (ends, arrived) in receive(wire, &mut self.scheduler, own) {
             wire.send(ends.0.is_ipv4(), &frame::answer(ends, arrived.0, arrived.1));
         }
-        if let Some((remote, nonce)) = self.asker.look(hosts, own, || Nonce::of(rand::random()))
+        if let Some((remote, nonce)) = self.scheduler.tick(hosts, own, || Nonce::of(rand::random()))
             && let Some(own) = own(remote.is_ipv4())
         {
             for frame in frame::test((own, remote), nonce) {
@@ -98,17 +98,20 @@ impl Streams {
         Ok(())
     }
 
-    /// Stores the problems for [`Self::adds_to`] and logs changes. `failure` is the error that prevents testing, if
+    /// Stores the problems for [`Self::add_to`] and logs changes. `failure` is the error that prevents testing, if
     /// any.
-    fn tell(&mut self, failure: Option<io::Error>, links: &BTreeMap<u32, Link>) {
+    fn report(&mut self, failure: Option<io::Error>, links: &BTreeMap<u32, Link>) {
         let name = |ifindex| links.get(&ifindex).map_or("UPLINK", |link| link.name.as_str());
-        let broken = self.asker.broken().map(|(uplink, broken)| text(name(uplink), broken));
+        let broken = self
+            .scheduler
+            .failures()
+            .map(|(uplink, broken)| failure_text(name(uplink), broken));
         let problems: Vec<String> = failure.map(untested).into_iter().chain(broken).collect();
         for problem in problems.iter().filter(|problem| !self.problems.contains(problem)) {
             warn!(problem, "the self-test of tunnelled TCP failed");
         }
         if problems.is_empty() && !self.problems.is_empty() {
-            match self.asker.reached().next() {
+            match self.scheduler.reached().next() {
                 Some(remote) => info!(%remote, "the self-test of tunnelled TCP passed"),
                 // The sockets could finally be opened, or the failing uplink or device is gone.
                 None => info!("the self-test of tunnelled TCP restarts"),
@@ -118,9 +121,9 @@ impl Streams {
     }
 }
 
-impl Streams {
+impl OffloadTest {
     /// Call it on every tick.
-    pub(crate) fn poll(&mut self, host: &Observed<'_>) {
+    pub(crate) fn poll(&mut self, host: &HostState<'_>) {
         let device = host.devices.index(Encapsulation::Vxlan);
         if device == 0 {
             *self = Self::default();
@@ -131,14 +134,18 @@ impl Streams {
             let remote = ip(peer.remote);
             ((peer.ifindex, remote.is_ipv4()), remote)
         });
-        let looked = self.look(device, &host.local, hosts);
-        self.tell(looked.err(), host.links);
+        let result = self.exchange(device, &host.local, hosts);
+        self.report(result.err(), host.links);
     }
 }
 
 /// Reads the pending frames and passes answers to `asker`. Returns the peers' tests to answer: their addresses (ours
 /// first), nonce and received segments. Segments that arrive later are answered in the next tick.
-fn hear(wire: &mut Wire, asker: &mut Asker, own: impl Fn(bool) -> Option<IpAddr>) -> Vec<(Ends, (Nonce, Arrived))> {
+fn receive(
+    wire: &mut Sockets,
+    scheduler: &mut Scheduler,
+    own: impl Fn(bool) -> Option<IpAddr>,
+) -> Vec<(Ends, (Nonce, Arrived))> {
     let mut tests: BTreeMap<(Ends, Nonce), Arrived> = BTreeMap::new();
     wire.receive(FRAMES, |bytes| {
         let Some(((remote, local), nonce, message)) = frame::read(bytes) else {
@@ -148,7 +155,7 @@ fn hear(wire: &mut Wire, asker: &mut Asker, own: impl Fn(bool) -> Option<IpAddr>
             return;
         }
         match message {
-            Message::Answer(arrived) => asker.hear(remote, nonce, arrived),
+            Message::Answer(arrived) => scheduler.receive(remote, nonce, arrived),
             Message::Part(part) => tests.entry(((local, remote), nonce)).or_default().add(part),
         }
     });
@@ -156,8 +163,8 @@ fn hear(wire: &mut Wire, asker: &mut Asker, own: impl Fn(bool) -> Option<IpAddr>
     tests.map(|((ends, nonce), arrived)| (ends, (nonce, arrived))).collect()
 }
 
-fn text(uplink: &str, broken: &Broken) -> String {
-    let Broken { remote, arrived } = broken;
+fn failure_text(uplink: &str, broken: &Failure) -> String {
+    let Failure { remote, arrived } = broken;
     format!(
         "tunnelled TCP GSO packets do not reach {remote} whole: {arrived}, while all arrive that this host segments in software. \
         The network card of {uplink} segments them incorrectly, so workload connections stall: try `ethtool -K {uplink} \
@@ -179,29 +186,29 @@ mod tests {
 
     #[test]
     fn socket_failure_is_reported_as_a_problem() {
-        let mut streams = Streams::default();
+        let mut streams = OffloadTest::default();
         let refused = io::Error::from(io::ErrorKind::PermissionDenied);
-        streams.tell(Some(refused), &BTreeMap::new());
-        let problems = streams.adds_to(SelfTest::default()).problems;
+        streams.report(Some(refused), &BTreeMap::new());
+        let problems = streams.add_to(SelfTest::default()).problems;
         assert!(
             problems.len() == 1 && problems[0].contains("is not tested"),
             "{problems:?}"
         );
-        streams.tell(None, &BTreeMap::new());
-        assert_eq!(streams.adds_to(SelfTest::default()), SelfTest::default());
+        streams.report(None, &BTreeMap::new());
+        assert_eq!(streams.add_to(SelfTest::default()), SelfTest::default());
     }
 
     #[test]
     fn problem_names_peer_nic_and_remedy() {
-        let broken = Broken {
+        let broken = Failure {
             remote: [192, 0, 2, 2].into(),
             arrived: Arrived {
                 single: arrived::ALL,
-                large: 0b1,
+                gso: 0b1,
                 wrong: 7,
             },
         };
-        let text = text("eth7", &broken);
+        let text = failure_text("eth7", &broken);
         for part in [
             "do not reach 192.0.2.2 whole: 1 of 8 segments arrived, 7 were wrong",
             "`ethtool -K eth7 tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off`",

@@ -10,17 +10,17 @@ use nix::sys::socket::{setsockopt, sockopt};
 /// Receive buffer size: enough for the tests of a few dozen hosts between two ticks.
 const BUFFER: usize = 2 << 20;
 /// Read buffer size, larger than any test frame.
-const LONGEST: usize = 16 << 10;
+const FRAME_MAX: usize = 16 << 10;
 
 /// A socket for each IP version.
 #[derive(Debug)]
-pub(super) struct Wire {
+pub(super) struct Sockets {
     device: u32,
     ipv4: File,
     ipv6: File,
 }
 
-impl Wire {
+impl Sockets {
     /// Opens the sockets on the interface with index `device`.
     pub(super) fn open(device: u32) -> io::Result<Self> {
         Ok(Self {
@@ -42,7 +42,7 @@ impl Wire {
 
     /// Passes up to `most` pending frames of each IP version to `take`.
     pub(super) fn receive(&mut self, most: usize, mut take: impl FnMut(&[u8])) {
-        let mut buffer = vec![0; LONGEST];
+        let mut buffer = vec![0; FRAME_MAX];
         for socket in [&mut self.ipv4, &mut self.ipv6] {
             for _ in 0..most {
                 match socket.read(&mut buffer) {

@@ -10,22 +10,22 @@ use datapath_common::{Address, FLOW_ENCAPSULATE, FLOW_TUNNEL, Flow, FlowKey, Pee
 
 use crate::bpf::bpffs::Pins;
 use crate::error::Error;
-use crate::sys::bpf_syscall::{Cursor, Elements};
+use crate::sys::bpf_syscall::{Cursor, MapHandle};
 use crate::table::tables::ip;
 
 const FLOWS: &str = "FLOWS";
 const PEERS: &str = "PEERS";
 /// Approximate number of flows examined per step. A full cache takes 16 steps.
-const STEP: usize = 8192;
+const BATCH: usize = 8192;
 /// A flow is active if it refreshed its conntrack entry within this many ticks (`TICK_SHIFT`): 8 s at `HZ=1000`, 33 s
 /// at `HZ=250`.
-const LIVE: u32 = 32;
+const ACTIVE_TICKS: u32 = 32;
 
 /// An incremental scan of the flow cache.
 #[derive(Debug)]
-pub(crate) struct Busy {
-    flows: Elements<FlowKey, Flow>,
-    peers: Elements<u32, Peer>,
+pub(crate) struct BusyPeers {
+    flows: MapHandle<FlowKey, Flow>,
+    peers: MapHandle<u32, Peer>,
     cursor: Cursor,
     tally: Tally,
 }
@@ -47,7 +47,7 @@ struct Tally {
     latest: Option<u32>,
 }
 
-impl Busy {
+impl BusyPeers {
     /// Opens the pinned maps.
     pub(crate) fn open(pins: &Pins) -> Result<Self, Error> {
         let open = |name| {
@@ -59,8 +59,8 @@ impl Busy {
 
     fn of(flows: &Map, peers: &Map) -> Result<Self, Error> {
         Ok(Self {
-            flows: Elements::of(FLOWS, flows)?,
-            peers: Elements::of(PEERS, peers)?,
+            flows: MapHandle::of(FLOWS, flows)?,
+            peers: MapHandle::of(PEERS, peers)?,
             cursor: Cursor::default(),
             tally: Tally::default(),
         })
@@ -68,13 +68,13 @@ impl Busy {
 
     /// Scans the next slice of flows. When a scan completes, returns the `most` peers with the most active flows.
     pub(crate) fn step(&mut self, most: usize) -> Result<Option<BTreeSet<IpAddr>>, Error> {
-        let mut looked_at = 0;
-        while looked_at < STEP && !self.cursor.is_over() {
-            let found = self.flows.walk(&mut self.cursor, STEP - looked_at)?;
-            looked_at += found.len().max(1);
+        let mut scanned = 0;
+        while scanned < BATCH && !self.cursor.is_done() {
+            let found = self.flows.read_next(&mut self.cursor, BATCH - scanned)?;
+            scanned += found.len().max(1);
             found.iter().for_each(|(key, flow)| self.tally.add(key, flow));
         }
-        if !self.cursor.is_over() {
+        if !self.cursor.is_done() {
             return Ok(None);
         }
         self.cursor = Cursor::default();
@@ -107,7 +107,7 @@ impl Tally {
             _ => flow.told,
         };
         self.latest = Some(latest);
-        if elapsed(flow.told, latest) < LIVE {
+        if elapsed(flow.told, latest) < ACTIVE_TICKS {
             *self.flows.entry(end).or_default() += 1;
         }
     }
@@ -150,7 +150,7 @@ mod tests {
         }
     }
 
-    fn flow(flags: u32, target: u32, outer: Address, told: u32) -> Flow {
+    fn flow(flags: u32, target: u32, outer: Address, refreshed_at: u32) -> Flow {
         Flow {
             flags,
             target,
@@ -163,7 +163,7 @@ mod tests {
             frame: [0; 12],
             leaves: [0; 12],
             outer,
-            told,
+            told: refreshed_at,
             seal: [0; 2],
             zero: 0,
             count: datapath_common::Count::ZERO,
@@ -192,7 +192,7 @@ mod tests {
         (number, peer)
     }
 
-    fn walked(busy: &mut Busy, most: usize) -> BTreeSet<IpAddr> {
+    fn walked(busy: &mut BusyPeers, most: usize) -> BTreeSet<IpAddr> {
         loop {
             if let Some(ends) = busy.step(most).expect("read the maps") {
                 return ends;
@@ -207,7 +207,7 @@ mod tests {
         }
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
-        let mut busy = Busy::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
+        let mut busy = BusyPeers::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
         assert_eq!(walked(&mut busy, 3), BTreeSet::new());
 
         let all: Vec<_> = (1..=3000).map(peer).collect();
@@ -218,7 +218,7 @@ mod tests {
         let mut add =
             |ingress, flow| flows.push((key(u32::try_from(flows.len()).expect("fits in u32"), ingress), flow));
         for number in 1..=3000 {
-            add(7, flow(FLOW_ENCAPSULATE, number, [0; 16], now - LIVE + 1));
+            add(7, flow(FLOW_ENCAPSULATE, number, [0; 16], now - ACTIVE_TICKS + 1));
         }
         for _ in 0..5 {
             add(7, flow(FLOW_ENCAPSULATE, 2000, [0; 16], now));
@@ -227,7 +227,7 @@ mod tests {
         add(5 | FLOW_TUNNEL, flow(0, 3, mapped(remote(2000).octets()), now));
         add(7, flow(FLOW_ENCAPSULATE, 2002, [0; 16], now));
         for _ in 0..20 {
-            add(7, flow(FLOW_ENCAPSULATE, 1, [0; 16], now - LIVE));
+            add(7, flow(FLOW_ENCAPSULATE, 1, [0; 16], now - ACTIVE_TICKS));
             add(7, flow(HERE, 4, [0; 16], now));
         }
         busy.flows.put(&flows).expect("write the flows");
@@ -247,7 +247,7 @@ mod tests {
         }
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
-        let mut busy = Busy::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
+        let mut busy = BusyPeers::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
         let flows = [(key(1, 7), flow(FLOW_ENCAPSULATE, 9, [0; 16], 1))];
         busy.flows.put(&flows).expect("write the flows");
         assert_eq!(walked(&mut busy, 3), BTreeSet::new());

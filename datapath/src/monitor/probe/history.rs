@@ -12,7 +12,7 @@ const UP: u32 = 2;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct History {
     sent: u64,
-    judged: u64,
+    completed: u64,
     answered: u64,
 }
 
@@ -20,7 +20,7 @@ impl History {
     /// Records a sent probe and returns its index.
     pub(crate) fn sent(&mut self) -> u64 {
         self.sent += 1;
-        self.judged <<= 1;
+        self.completed <<= 1;
         self.answered <<= 1;
         self.sent
     }
@@ -28,7 +28,7 @@ impl History {
     /// Records an answer.
     pub(crate) fn answered(&mut self, index: u64) {
         if let Some(bit) = self.bit(index) {
-            self.judged |= bit;
+            self.completed |= bit;
             self.answered |= bit;
         }
     }
@@ -36,7 +36,7 @@ impl History {
     /// Records a timeout.
     pub(crate) fn lost(&mut self, index: u64) {
         if let Some(bit) = self.bit(index) {
-            self.judged |= bit;
+            self.completed |= bit;
         }
     }
 
@@ -52,8 +52,8 @@ impl History {
 
     /// The percentage of completed probes that were lost. It is rounded up, so that any loss is above 0.
     pub(crate) fn loss_percent(&self) -> Option<u8> {
-        let judged = self.judged.count_ones();
-        let lost = (self.judged & !self.answered).count_ones();
+        let judged = self.completed.count_ones();
+        let lost = (self.completed & !self.answered).count_ones();
         u8::try_from((lost * 100).checked_add(judged.checked_sub(1)?)? / judged).ok()
     }
 
@@ -70,7 +70,7 @@ impl History {
 
     /// Whether the last `count` completed probes were all answered, or all lost if `answered` is false.
     fn last(&self, count: u32, answered: bool) -> bool {
-        let mut judged = self.judged;
+        let mut judged = self.completed;
         for _ in 0..count {
             if judged == 0 {
                 return false;
@@ -164,7 +164,7 @@ mod tests {
                 history.answered(index);
                 history.lost(index);
             }
-            prop_assert!(history.answered & !history.judged == 0);
+            prop_assert!(history.answered & !history.completed == 0);
             prop_assert!(history.loss_percent().is_none_or(|percent| percent <= 100));
             history.verdict(PathVerdict::Unknown);
         }

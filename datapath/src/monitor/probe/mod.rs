@@ -88,11 +88,11 @@ pub(crate) struct Request {
 
 /// Why a request could not be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum SendError {
     /// The probe exceeds the interface's MTU.
     TooLarge,
     /// There is no route to the peer. The probe counts as lost.
-    NoWay,
+    NoRoute,
     /// A local error, which says nothing about the path.
-    Here,
+    Local,
 }

@@ -8,10 +8,10 @@ use datapath_common::probe::{ECHOES, echoed, follows};
 use super::history::History;
 use super::rtt::Rtt;
 use super::search::Search;
-use super::{PathState, PathVerdict, Refusal, Request, Target};
+use super::{PathState, PathVerdict, Request, SendError, Target};
 
 /// The size of the smallest probe as an IP packet: the IP and UDP headers plus the fixed payload.
-pub(crate) fn least(target: &Target) -> u16 {
+pub(crate) fn min_size(target: &Target) -> u16 {
     let ip = if target.ends.1.is_ipv4() { 20 } else { 40 };
     ip + 8 + datapath_common::probe::PROBE_PAYLOAD as u16
 }
@@ -21,7 +21,7 @@ pub(crate) type Echoes = [u64; ECHOES];
 
 /// An outstanding probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Asked {
+struct Outstanding {
     sequence: u32,
     at: Duration,
     /// Whether it has timed out.
@@ -39,7 +39,7 @@ pub(crate) struct Path {
     nonce: u64,
     sequence: u32,
     /// The outstanding probes. Only the last [`ECHOES`] are kept, because the map has no room for older answers.
-    asked: VecDeque<Asked>,
+    outstanding: VecDeque<Outstanding>,
     history: History,
     verdict: PathVerdict,
     rtt: Rtt,
@@ -54,11 +54,11 @@ impl Path {
             target,
             nonce,
             sequence: 0,
-            asked: VecDeque::with_capacity(ECHOES),
+            outstanding: VecDeque::with_capacity(ECHOES),
             history: History::default(),
             verdict: PathVerdict::Unknown,
             rtt: Rtt::default(),
-            search: Search::new(least(&target), target.mtu),
+            search: Search::new(min_size(&target), target.mtu),
             last: None,
         }
     }
@@ -71,8 +71,8 @@ impl Path {
     /// Updates the target, whose addresses must be unchanged. A new MTU restarts the path MTU search.
     pub(crate) fn retarget(&mut self, target: Target) {
         self.target = target;
-        if self.search.declared() != Search::new(least(&target), target.mtu).declared() {
-            self.search = Search::new(least(&target), target.mtu);
+        if self.search.declared() != Search::new(min_size(&target), target.mtu).declared() {
+            self.search = Search::new(min_size(&target), target.mtu);
         }
     }
 
@@ -87,8 +87,8 @@ impl Path {
     }
 
     /// Whether any probe is outstanding.
-    pub(crate) fn awaits(&self) -> bool {
-        !self.asked.is_empty()
+    pub(crate) fn has_outstanding(&self) -> bool {
+        !self.outstanding.is_empty()
     }
 
     pub(crate) fn state(&self) -> PathState {
@@ -102,10 +102,10 @@ impl Path {
     }
 
     /// Creates this round's probes: a small liveness probe, plus an MTU probe if one is due and none is in flight.
-    pub(crate) fn ask(&mut self, now: Duration) -> impl Iterator<Item = Request> {
+    pub(crate) fn next_requests(&mut self, now: Duration) -> impl Iterator<Item = Request> {
         self.last = Some(now);
         let index = self.history.sent();
-        let trying = self.asked.iter().any(|asked| asked.size.is_some() && !asked.lost);
+        let trying = self.outstanding.iter().any(|asked| asked.size.is_some() && !asked.lost);
         let size = match self.verdict {
             PathVerdict::Up if !trying => self.search.candidate(now),
             _ => None,
@@ -119,13 +119,13 @@ impl Path {
         // Skip zero, which marks an empty answer slot.
         self.sequence = self.sequence.wrapping_add(1).max(1);
         while self
-            .asked
+            .outstanding
             .front()
             .is_some_and(|asked| self.sequence.wrapping_sub(asked.sequence) >= ECHOES as u32)
         {
-            self.asked.pop_front();
+            self.outstanding.pop_front();
         }
-        self.asked.push_back(Asked {
+        self.outstanding.push_back(Outstanding {
             sequence: self.sequence,
             at: now,
             lost: false,
@@ -136,22 +136,22 @@ impl Path {
             ends: self.target.ends,
             sequence: self.sequence,
             nonce: self.nonce,
-            size: size.unwrap_or_else(|| least(&self.target)),
+            size: size.unwrap_or_else(|| min_size(&self.target)),
             lane: index,
         }
     }
 
     /// Processes answers and timeouts. `late` means that this host stalled, so missing answers say nothing about the
     /// path.
-    pub(crate) fn look(&mut self, now: Duration, echoes: &Echoes, late: bool) {
-        for asked in std::mem::take(&mut self.asked) {
+    pub(crate) fn process(&mut self, now: Duration, echoes: &Echoes, late: bool) {
+        for asked in std::mem::take(&mut self.outstanding) {
             let (sequence, rtt) = echoed(echoes[asked.sequence as usize % ECHOES]);
             if sequence == asked.sequence {
                 self.answered(asked, Duration::from_nanos(rtt.into()), now);
             } else if follows(sequence, asked.sequence) || late {
                 // Discard the probe without a verdict: a later answer took its slot, or this host stalled.
             } else {
-                self.asked.push_back(asked);
+                self.outstanding.push_back(asked);
             }
         }
         self.expire(now);
@@ -162,7 +162,7 @@ impl Path {
         }
     }
 
-    fn answered(&mut self, asked: Asked, rtt: Duration, now: Duration) {
+    fn answered(&mut self, asked: Outstanding, rtt: Duration, now: Duration) {
         match asked.size {
             None => {
                 self.history.answered(asked.index);
@@ -174,12 +174,12 @@ impl Path {
 
     fn expire(&mut self, now: Duration) {
         let timeout = self.rtt.timeout();
-        for place in 0..self.asked.len() {
-            let asked = self.asked[place];
+        for place in 0..self.outstanding.len() {
+            let asked = self.outstanding[place];
             if asked.lost || now.saturating_sub(asked.at) < timeout {
                 continue;
             }
-            self.asked[place].lost = true;
+            self.outstanding[place].lost = true;
             match asked.size {
                 None => self.history.lost(asked.index),
                 // Blame the size only if the liveness probe of the same round was answered (RFC 8899 section 4.3).
@@ -190,17 +190,17 @@ impl Path {
     }
 
     /// Records that a probe of this round could not be sent.
-    pub(crate) fn refused(&mut self, sequence: u32, why: Refusal, now: Duration) {
-        let Some(place) = self.asked.iter().position(|asked| asked.sequence == sequence) else {
+    pub(crate) fn send_failed(&mut self, sequence: u32, why: SendError, now: Duration) {
+        let Some(place) = self.outstanding.iter().position(|asked| asked.sequence == sequence) else {
             return;
         };
-        let Some(asked) = self.asked.remove(place) else {
+        let Some(asked) = self.outstanding.remove(place) else {
             return;
         };
         match (why, asked.size) {
-            (Refusal::TooLarge, Some(size)) => self.search.fails(size, true, now),
-            (Refusal::NoWay, None) => self.history.lost(asked.index),
-            (Refusal::TooLarge | Refusal::Here, None) | (Refusal::NoWay | Refusal::Here, Some(_)) => {}
+            (SendError::TooLarge, Some(size)) => self.search.fails(size, true, now),
+            (SendError::NoRoute, None) => self.history.lost(asked.index),
+            (SendError::TooLarge | SendError::Local, None) | (SendError::NoRoute | SendError::Local, Some(_)) => {}
         }
     }
 }

@@ -14,29 +14,29 @@ use nix::time::{ClockId, clock_gettime};
 use overlay::fact::Vtep;
 use tracing::{info, warn};
 
-use super::busy::Busy;
+use super::busy::BusyPeers;
 use super::path::Echoes;
 use super::rounds::{BUSY_PER_ROUND, Rounds};
 use super::sockets::Sockets;
-use super::{PathState, Refusal, Request, Target};
+use super::{PathState, Request, SendError, Target};
 use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::PROBES;
 use crate::config::Config;
 use crate::error::Error;
-use crate::lower::Local;
+use crate::lower::LocalVtep;
 use crate::table::tables::address;
 
 /// Probes the paths to other hosts. It is synchronous and never blocks. Use it in the host's network namespace.
 pub struct Prober {
     rounds: Rounds,
-    busy: Busy,
+    busy: BusyPeers,
     sockets: Sockets,
     probed: HashMap<MapData, Address, Probed>,
-    local: Local,
+    local: LocalVtep,
     /// The remote tunnel address of each host.
     remotes: BTreeMap<NodeId, IpAddr>,
     /// Whether the last round was sent without local errors.
-    lets_out: bool,
+    can_send: bool,
 }
 
 impl fmt::Debug for Prober {
@@ -61,10 +61,10 @@ impl Prober {
         }
         Ok(Self {
             rounds: Rounds::default(),
-            busy: Busy::open(&pins)?,
+            busy: BusyPeers::open(&pins)?,
             sockets: Sockets::default(),
             probed,
-            local: Local {
+            local: LocalVtep {
                 ipv4: config.ipv4,
                 ipv6: config.ipv6,
                 port: config.port,
@@ -72,12 +72,12 @@ impl Prober {
                 strict_vxlan: config.strict_vxlan,
             },
             remotes: BTreeMap::new(),
-            lets_out: true,
+            can_send: true,
         })
     }
 
     /// Sets the hosts to probe. A path keeps its state as long as its addresses are unchanged.
-    pub fn want(&mut self, hosts: &BTreeMap<NodeId, Vtep>) -> Result<(), Error> {
+    pub fn set_hosts(&mut self, hosts: &BTreeMap<NodeId, Vtep>) -> Result<(), Error> {
         let tunnels = hosts.iter().filter_map(|(node, vtep)| {
             let ends = self.local.tunnel(vtep)?;
             let mtu = vtep.underlay_mtu;
@@ -85,15 +85,15 @@ impl Prober {
         });
         let tunnels: BTreeMap<NodeId, Target> = tunnels.collect();
         let targets: Vec<Target> = tunnels.values().copied().collect();
-        let changes = self.rounds.want(&targets, rand::random);
+        let changes = self.rounds.set_targets(&targets, rand::random);
         self.remotes = tunnels
             .into_iter()
             .map(|(node, target)| (node, target.ends.1))
             .collect();
-        for remote in changes.gone {
+        for remote in changes.removed {
             forget(&mut self.probed, address(remote))?;
         }
-        for (remote, nonce) in changes.fresh {
+        for (remote, nonce) in changes.added {
             self.expect(remote, nonce)?;
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Prober {
 
     /// Processes the answers and sends the probes that are due. Call it every [`super::PROBE_INTERVAL`].
     pub fn round(&mut self) -> Result<(), Error> {
-        if self.rounds.are_crowded()
+        if self.rounds.exceeds_round()
             && let Some(busy) = self.busy.step(BUSY_PER_ROUND)?
         {
             self.rounds.prefer(busy);
@@ -149,18 +149,18 @@ impl Prober {
             let Err((why, error)) = self.sockets.send(one, self.local.port, &payload(one)) else {
                 continue;
             };
-            self.rounds.refused(one, why);
-            if why == Refusal::Here {
+            self.rounds.send_failed(one, why);
+            if why == SendError::Local {
                 kept_in = Some((one.ends.1, error));
             }
         }
         match kept_in {
-            Some((remote, error)) if self.lets_out => {
-                self.lets_out = false;
+            Some((remote, error)) if self.can_send => {
+                self.can_send = false;
                 warn!(%remote, %error, "path probes cannot be sent: does a firewall on this host stop UDP to the tunnels' port?");
             }
-            None if !self.lets_out => {
-                self.lets_out = true;
+            None if !self.can_send => {
+                self.can_send = true;
                 info!("path probes can be sent again");
             }
             Some(_) | None => {}
@@ -179,7 +179,7 @@ fn payload(one: &Request) -> Vec<u8> {
 }
 
 fn forget(probed: &mut HashMap<MapData, Address, Probed>, remote: Address) -> Result<(), Error> {
-    crate::bpf::maps::absent_is_fine(probed.remove(&remote)).map_err(Error::map("write", PROBES))
+    crate::bpf::maps::ignore_missing(probed.remove(&remote)).map_err(Error::map("write", PROBES))
 }
 
 /// Reads the monotonic clock, which the eBPF programs also use.

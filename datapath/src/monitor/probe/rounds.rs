@@ -10,7 +10,7 @@ use std::time::Duration;
 use datapath_common::probe::{ECHOES, PROBES_MAX};
 
 use super::path::{Echoes, Path};
-use super::{PathState, Refusal, Request, Target};
+use super::{PathState, Request, SendError, Target};
 
 /// The time between two rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(300);
@@ -23,15 +23,15 @@ pub(crate) const BUSY_PER_ROUND: usize = 192;
 /// Maximum number of paths in total.
 const PATHS_MAX: usize = PROBES_MAX as usize;
 /// A longer gap between two calls means that this host stalled, so unanswered probes do not count as lost.
-const ASLEEP: Duration = Duration::from_secs(1);
+const STALL: Duration = Duration::from_secs(1);
 
-/// What [`Rounds::want`] changed.
+/// What [`Rounds::set_targets`] changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// The added peers, with their nonces. Their map entries must start empty.
-    pub(crate) fresh: Vec<(IpAddr, u64)>,
+    pub(crate) added: Vec<(IpAddr, u64)>,
     /// The removed peers.
-    pub(crate) gone: Vec<IpAddr>,
+    pub(crate) removed: Vec<IpAddr>,
 }
 
 /// All probed paths, by remote address.
@@ -40,14 +40,14 @@ pub(crate) struct Rounds {
     paths: BTreeMap<IpAddr, Path>,
     /// The peers that carry active flows.
     busy: BTreeSet<IpAddr>,
-    looked: Duration,
+    last_call: Duration,
     next: Duration,
 }
 
 impl Rounds {
     /// Sets the paths to probe, ignoring any beyond `PATHS_MAX`. A path keeps its state as long as both its addresses
     /// are unchanged. `nonce` generates random numbers.
-    pub(crate) fn want(&mut self, targets: &[Target], mut nonce: impl FnMut() -> u64) -> Changes {
+    pub(crate) fn set_targets(&mut self, targets: &[Target], mut nonce: impl FnMut() -> u64) -> Changes {
         let wanted: BTreeMap<IpAddr, Target> = targets
             .iter()
             .take(PATHS_MAX)
@@ -59,7 +59,7 @@ impl Rounds {
                 .get(remote)
                 .is_some_and(|target| target.ends == path.target().ends);
             if !stays {
-                changes.gone.push(*remote);
+                changes.removed.push(*remote);
             }
             stays
         });
@@ -69,7 +69,7 @@ impl Rounds {
             } else {
                 let nonce = nonce().max(1);
                 self.paths.insert(remote, Path::new(target, nonce));
-                changes.fresh.push((remote, nonce));
+                changes.added.push((remote, nonce));
             }
         }
         changes
@@ -79,27 +79,27 @@ impl Rounds {
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (IpAddr, u64)> {
         self.paths
             .iter()
-            .filter(|(_, path)| path.awaits())
+            .filter(|(_, path)| path.has_outstanding())
             .map(|(remote, path)| (*remote, path.nonce()))
     }
 
     /// Processes the answers in `echoes`, and returns the probes to send if a round is due. A peer that is missing from
     /// `echoes` has not answered. `now` should be monotonic; if it jumps, outstanding probes are not counted as lost.
     pub(crate) fn handle(&mut self, now: Duration, echoes: &BTreeMap<IpAddr, Echoes>) -> Vec<Request> {
-        let asleep = now < self.looked || now - self.looked > ASLEEP;
-        self.looked = now;
+        let asleep = now < self.last_call || now - self.last_call > STALL;
+        self.last_call = now;
         for (remote, path) in &mut self.paths {
-            path.look(now, echoes.get(remote).unwrap_or(&[0; ECHOES]), asleep);
+            path.process(now, echoes.get(remote).unwrap_or(&[0; ECHOES]), asleep);
         }
         if now < self.next && self.next - now <= INTERVAL {
             return Vec::new();
         }
         self.next = now + INTERVAL.saturating_sub(JITTER);
-        self.ask(now)
+        self.next_requests(now)
     }
 
     /// Whether there are more paths than one round can probe.
-    pub(crate) fn are_crowded(&self) -> bool {
+    pub(crate) fn exceeds_round(&self) -> bool {
         self.paths.len() > PER_ROUND
     }
 
@@ -108,7 +108,7 @@ impl Rounds {
         self.busy = busy;
     }
 
-    fn ask(&mut self, now: Duration) -> Vec<Request> {
+    fn next_requests(&mut self, now: Duration) -> Vec<Request> {
         // Treat future timestamps as "never probed", so that a backward clock jump starves no path.
         let last = |path: &Path| path.last().filter(|last| *last <= now);
         let mut order: Vec<(Option<Duration>, IpAddr)> =
@@ -128,14 +128,14 @@ impl Rounds {
             asked.insert(remote);
         }
         let paths = self.paths.iter_mut().filter(|(remote, _)| asked.contains(*remote));
-        paths.flat_map(|(_, path)| path.ask(now)).collect()
+        paths.flat_map(|(_, path)| path.next_requests(now)).collect()
     }
 
     /// Records that a probe could not be sent.
-    pub(crate) fn refused(&mut self, request: &Request, why: Refusal) {
-        let now = self.looked;
+    pub(crate) fn send_failed(&mut self, request: &Request, why: SendError) {
+        let now = self.last_call;
         if let Some(path) = self.paths.get_mut(&request.ends.1) {
-            path.refused(request.sequence, why, now);
+            path.send_failed(request.sequence, why, now);
         }
     }
 

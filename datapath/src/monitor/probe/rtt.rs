@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 /// The timeout before the first answer.
-const FIRST: Duration = Duration::from_secs(1);
+const INITIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum timeout: one round, because answers are read once per round.
-const LEAST: Duration = Duration::from_millis(300);
+const TIMEOUT_MIN: Duration = Duration::from_millis(300);
 /// The maximum timeout: the time span that the kernel's answer slots cover, minus one round.
-const MOST: Duration = Duration::from_millis(1500);
+const TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 
 /// A round-trip time estimator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,8 +35,9 @@ impl Rtt {
 
     /// The time after which an unanswered probe counts as lost, unless its answer still arrives.
     pub(crate) fn timeout(self) -> Duration {
-        self.smoothed
-            .map_or(FIRST, |smoothed| (smoothed + 4 * self.variation).clamp(LEAST, MOST))
+        self.smoothed.map_or(INITIAL_TIMEOUT, |smoothed| {
+            (smoothed + 4 * self.variation).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
+        })
     }
 }
 
@@ -62,9 +63,9 @@ mod tests {
     #[test]
     fn timeout_is_clamped() {
         for (sample, wait) in [
-            (Duration::ZERO, LEAST),
-            (Duration::from_micros(80), LEAST),
-            (ms(4290), MOST),
+            (Duration::ZERO, TIMEOUT_MIN),
+            (Duration::from_micros(80), TIMEOUT_MIN),
+            (ms(4290), TIMEOUT_MAX),
         ] {
             let mut rtt = Rtt::default();
             (0..100).for_each(|_| rtt.sample(sample));

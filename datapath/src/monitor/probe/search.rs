@@ -15,7 +15,7 @@ const RAISE: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Search {
     /// The size of the smallest probe. It is assumed to work, because only paths that are up are searched.
-    least: u16,
+    min_size: u16,
     /// The declared MTU, which is the upper bound.
     declared: u16,
     /// The largest size that was answered.
@@ -39,7 +39,7 @@ impl Search {
     pub(crate) fn new(least: u16, declared: u16) -> Self {
         let declared = declared.clamp(least, u16::MAX - 1);
         Self {
-            least,
+            min_size: least,
             declared,
             works: least,
             fails: declared + 1,
@@ -50,7 +50,7 @@ impl Search {
 
     /// Discards all results, for a path that has come up again.
     pub(crate) fn restart(&mut self) {
-        *self = Self::new(self.least, self.declared);
+        *self = Self::new(self.min_size, self.declared);
     }
 
     pub(crate) fn declared(&self) -> u16 {
@@ -111,14 +111,14 @@ impl Search {
             return;
         }
         self.lost = 0;
-        if size <= self.least {
+        if size <= self.min_size {
             // The smallest size is known to work, so the loss has another cause.
             return;
         }
         if size <= self.works {
             // Black hole: a size that used to work fails, so search again.
             self.found = None;
-            self.works = self.least;
+            self.works = self.min_size;
         }
         self.fails = size.min(self.fails);
         self.finish(now);
@@ -273,13 +273,13 @@ mod tests {
         #[test]
         fn any_event_sequence_keeps_the_bounds(
             declared: u16,
-            story in prop::collection::vec((any::<u16>(), any::<bool>(), any::<bool>(), 0..2_000_000_u64), 0..100),
+            events in prop::collection::vec((any::<u16>(), any::<bool>(), any::<bool>(), 0..2_000_000_u64), 0..100),
         ) {
             let mut search = Search::new(LEAST, declared);
-            for (size, works, certain, at) in story {
+            for (size, works, certain, at) in events {
                 let now = Duration::from_millis(at);
                 if works { search.works(size, now) } else { search.fails(size, certain, now) }
-                let bounds = search.least..=search.declared;
+                let bounds = search.min_size..=search.declared;
                 prop_assert!(search.works < search.fails);
                 prop_assert!(search.candidate(now).is_none_or(|size| bounds.contains(&size)));
                 prop_assert!(search.mtu().is_none_or(|mtu| bounds.contains(&mtu)));

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::{Refusal, Request};
+use super::{Request, SendError};
 
 /// Number of sockets per local address. Each has its own source port, so that probes take several ECMP paths.
 const LANES: u64 = 4;
@@ -29,11 +29,11 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     /// Sends a probe's payload to the peer's tunnel port.
-    pub(crate) fn send(&mut self, request: &Request, port: u16, payload: &[u8]) -> Result<(), (Refusal, io::Error)> {
-        let socket = self.of(request).map_err(|error| (Refusal::Here, error))?;
+    pub(crate) fn send(&mut self, request: &Request, port: u16, payload: &[u8]) -> Result<(), (SendError, io::Error)> {
+        let socket = self.of(request).map_err(|error| (SendError::Local, error))?;
         match socket.send_to(payload, SocketAddr::new(request.ends.1, port)) {
             Ok(_) => Ok(()),
-            Err(error) => Err((refusal(&error), error)),
+            Err(error) => Err((classify(&error), error)),
         }
     }
 
@@ -104,11 +104,11 @@ fn set(fd: BorrowedFd<'_>, level: libc::c_int, option: libc::c_int, value: libc:
 }
 
 /// Classifies a send error.
-fn refusal(error: &io::Error) -> Refusal {
+fn classify(error: &io::Error) -> SendError {
     match error.raw_os_error() {
-        Some(libc::EMSGSIZE) => Refusal::TooLarge,
-        Some(libc::ENETUNREACH | libc::EHOSTUNREACH | libc::ENETDOWN | libc::ENODEV) => Refusal::NoWay,
-        _ => Refusal::Here,
+        Some(libc::EMSGSIZE) => SendError::TooLarge,
+        Some(libc::ENETUNREACH | libc::EHOSTUNREACH | libc::ENETDOWN | libc::ENODEV) => SendError::NoRoute,
+        _ => SendError::Local,
     }
 }
 
@@ -119,14 +119,18 @@ mod tests {
     #[test]
     fn send_errors_are_classified_by_errno() {
         for (errno, expected) in [
-            (libc::EMSGSIZE, Refusal::TooLarge),
-            (libc::ENETUNREACH, Refusal::NoWay),
-            (libc::EHOSTUNREACH, Refusal::NoWay),
-            (libc::EPERM, Refusal::Here),
-            (libc::EAGAIN, Refusal::Here),
-            (libc::ENOBUFS, Refusal::Here),
+            (libc::EMSGSIZE, SendError::TooLarge),
+            (libc::ENETUNREACH, SendError::NoRoute),
+            (libc::EHOSTUNREACH, SendError::NoRoute),
+            (libc::EPERM, SendError::Local),
+            (libc::EAGAIN, SendError::Local),
+            (libc::ENOBUFS, SendError::Local),
         ] {
-            assert_eq!(refusal(&io::Error::from_raw_os_error(errno)), expected, "errno {errno}");
+            assert_eq!(
+                classify(&io::Error::from_raw_os_error(errno)),
+                expected,
+                "errno {errno}"
+            );
         }
     }
 

@@ -8,9 +8,9 @@ use datapath_common::probe::{ECHOES, PROBE_VNI, echo, echoed, follows};
 use overlay::name::Vni;
 use proptest::prelude::*;
 
-use super::path::{Echoes, least};
+use super::path::{Echoes, min_size};
 use super::rounds::{INTERVAL, Rounds};
-use super::{PathState, PathVerdict, Refusal, Request, Target};
+use super::{PathState, PathVerdict, Request, SendError, Target};
 
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const B: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
@@ -61,14 +61,14 @@ impl Sim {
     }
 
     fn want_targets(&mut self, targets: &[Target]) {
-        let changes = self.rounds.want(targets, || {
+        let changes = self.rounds.set_targets(targets, || {
             self.nonces += 1;
             self.nonces
         });
-        for remote in changes.gone {
+        for remote in changes.removed {
             self.noted.remove(&remote);
         }
-        for (remote, nonce) in changes.fresh {
+        for (remote, nonce) in changes.added {
             self.noted.insert(remote, (nonce, [0; ECHOES]));
         }
     }
@@ -86,7 +86,7 @@ impl Sim {
     }
 
     /// Advances the clock and runs one round. `fate` decides the outcome of each probe.
-    fn round(&mut self, after: Duration, mut fate: impl FnMut(&Request) -> Fate) {
+    fn round(&mut self, after: Duration, mut outcome: impl FnMut(&Request) -> Fate) {
         self.now += after;
         let (due, later): (Vec<_>, Vec<_>) = self.on_the_way.drain(..).partition(|(at, ..)| *at <= self.now);
         self.on_the_way = later;
@@ -97,7 +97,7 @@ impl Sim {
         let echoes = awaited.map(|(remote, _)| (remote, self.noted[&remote].1)).collect();
         for request in self.rounds.handle(self.now, &echoes) {
             self.sent.push(request);
-            if let Some((rtt, twice)) = fate(&request) {
+            if let Some((rtt, twice)) = outcome(&request) {
                 self.on_the_way.push((self.now + rtt, request, rtt));
                 if twice {
                     self.on_the_way.push((self.now + rtt * 3, request, rtt * 3));
@@ -106,8 +106,8 @@ impl Sim {
         }
     }
 
-    fn rounds(&mut self, count: usize, mut fate: impl FnMut(&Request) -> Fate) {
-        (0..count).for_each(|_| self.round(INTERVAL, &mut fate));
+    fn rounds(&mut self, count: usize, mut outcome: impl FnMut(&Request) -> Fate) {
+        (0..count).for_each(|_| self.round(INTERVAL, &mut outcome));
     }
 
     fn state(&self, remote: IpAddr) -> PathState {
@@ -154,7 +154,7 @@ fn probes_are_sequential_small_and_rotate_source_ports() {
     sim.rounds(10, lost);
     let sequences: Vec<u32> = sim.sent.iter().map(|request| request.sequence).collect();
     assert_eq!(sequences, (1..=10).collect::<Vec<_>>());
-    assert!(sim.sent.iter().all(|r| r.size == least(&target(B)) && r.nonce == 1));
+    assert!(sim.sent.iter().all(|r| r.size == min_size(&target(B)) && r.nonce == 1));
     assert!(sim.sent.windows(2).all(|pair| pair[0].lane != pair[1].lane));
 }
 
@@ -326,14 +326,14 @@ fn rounds_keep_their_interval_despite_timer_jitter() {
 #[test]
 fn local_send_errors_are_distinguished_from_path_loss() {
     for (why, verdict, percent) in [
-        (Refusal::Here, PathVerdict::Unknown, None),
-        (Refusal::NoWay, PathVerdict::Down, Some(100)),
+        (SendError::Local, PathVerdict::Unknown, None),
+        (SendError::NoRoute, PathVerdict::Down, Some(100)),
     ] {
         let mut sim = Sim::new(&[B]);
         for _ in 0..20 {
             sim.rounds(1, lost);
             let last = *sim.sent.last().expect("a probe was sent");
-            sim.rounds.refused(&last, why);
+            sim.rounds.send_failed(&last, why);
         }
         sim.rounds(1, lost);
         let state = sim.state(B);
@@ -343,7 +343,7 @@ fn local_send_errors_are_distinguished_from_path_loss() {
     for _ in 0..40 {
         sim.rounds(1, |request| (request.size <= 1200).then_some((ms(1), false)));
         for request in sim.sent.split_off(0).iter().filter(|request| request.size > 1200) {
-            sim.rounds.refused(request, Refusal::TooLarge);
+            sim.rounds.send_failed(request, SendError::TooLarge);
         }
     }
     assert_eq!((sim.state(B).mtu, sim.verdict(B)), (Some(1200), PathVerdict::Up));
@@ -424,18 +424,18 @@ proptest! {
     /// rounds, the loss rate is zero.
     #[test]
     fn path_state_converges_after_any_event_sequence(
-        story in prop::collection::vec((0..4_u8, 0..3000_u64, 0..3_u8), 0..120),
+        events in prop::collection::vec((0..4_u8, 0..3000_u64, 0..3_u8), 0..120),
         ends_well: bool,
     ) {
         let mut sim = Sim::new(&[B, C]);
-        for (fate, time, event) in story {
+        for (outcome, time, event) in events {
             match event {
-                1 if fate == 0 => sim.want(&[C]),
-                2 if fate == 0 => sim.now = sim.now.saturating_sub(ms(time * 100)),
+                1 if outcome == 0 => sim.want(&[C]),
+                2 if outcome == 0 => sim.now = sim.now.saturating_sub(ms(time * 100)),
                 1 => sim.want(&[B, C]),
                 _ => {}
             }
-            sim.round(ms(time % 400), |_| (fate != 0).then_some((ms(time), fate == 3)));
+            sim.round(ms(time % 400), |_| (outcome != 0).then_some((ms(time), outcome == 3)));
             for state in sim.rounds.states().values() {
                 prop_assert!(state.loss_percent.is_none_or(|percent| percent <= 100));
                 prop_assert!(state.mtu.is_none_or(|mtu| (74..=1500).contains(&mtu)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use overlay::object::domain::DefaultPolicy;
 use overlay::object::policy::{Action, Traffic};
 
-use super::draft::Piece;
+use super::draft::Fragment;
 use super::hosts::{B, C, HERE, node, vtep};
 use super::plan::Plan;
 use super::rules;
@@ -39,7 +39,7 @@ fn policy_change_applies_to_cached_flows() {
                 at.send(packet, "policy");
                 at.change("all is allowed", &[0], |world| world.plans[0].policies.clear());
                 let to = if number == 0 { to } else { from };
-                at.warm(packet, at.way(0, to));
+                at.warm(packet, at.expected_verdict(0, to));
             }
         }
     });
@@ -72,9 +72,9 @@ fn label_change_applies_to_cached_flows() {
 #[test]
 fn cached_flows_follow_migrating_endpoint() {
     play(|at| {
-        for (near, far, home, other) in [(WEB, FAR, B, C), (WEB, STORE, C, B)] {
+        for (near, far, original_host, other) in [(WEB, FAR, B, C), (WEB, STORE, C, B)] {
             let [forth, back] = at.connect(0, near, far);
-            for (host, old) in [(other, home), (home, other)] {
+            for (host, old) in [(other, original_host), (original_host, other)] {
                 at.change("it moves", &[0], |world| {
                     world.plans[0].endpoints[far].host = Some(host)
                 });
@@ -96,7 +96,7 @@ fn cached_flows_follow_migrating_endpoint() {
             at.warm(&forth, "deliver");
             at.send(&back, "wrong_vtep");
             at.change("it goes home", &[0], |world| {
-                world.plans[0].endpoints[far].host = Some(home)
+                world.plans[0].endpoints[far].host = Some(original_host)
             });
             at.warm(&forth, "encapsulate");
             at.warm(&back, "deliver");
@@ -144,18 +144,18 @@ fn swapping_ip_addresses_invalidates_flows() {
 #[test]
 fn reused_local_ids_inherit_no_state() {
     play(|at| {
-        at.become_of("domains 1 and 2 go", &[1, 2], true, |world| {
-            world.plans[1].gone = true;
-            world.plans[2].gone = true;
+        at.change_and_release("domains 1 and 2 go", &[1, 2], true, |world| {
+            world.plans[1].removed = true;
+            world.plans[2].removed = true;
         });
-        at.change("domain 1 comes back", &[1], |world| world.plans[1].gone = false);
+        at.change("domain 1 comes back", &[1], |world| world.plans[1].removed = false);
         let [_, back] = at.connect(1, WEB, API);
         let [_, into] = at.connect(1, WEB, FAR);
-        at.become_of("domain 1 goes", &[1], true, |world| world.plans[1].gone = true);
+        at.change_and_release("domain 1 goes", &[1], true, |world| world.plans[1].removed = true);
         at.send(&back, "unknown_port");
         at.send(&into, "unknown_vni");
         at.change("domain 2 comes, by whose rules only web may open", &[2], |world| {
-            world.plans[2].gone = false;
+            world.plans[2].removed = false;
             world.plans[2].policies = rules::one_way();
             world.plans[2].default_policy = DefaultPolicy::Deny;
             world.plans[2].networks[0].vni = world.plans[1].networks[0].vni;
@@ -198,7 +198,7 @@ fn reassigned_vni_inherits_no_flows() {
 fn later_fragments_follow_policy_changes() {
     play(|at| {
         let piece = |offset| {
-            Some(Piece {
+            Some(Fragment {
                 number: 7,
                 offset,
                 more: offset == 0,
@@ -206,14 +206,14 @@ fn later_fragments_follow_policy_changes() {
             })
         };
         for (from, to) in PAIRS {
-            let first = at.piece(0, from, to, udp(1000, 53), piece(0));
-            let later = at.piece(0, from, to, udp(1000, 53), piece(9));
-            at.send(&first, at.way(0, to));
-            at.send(&later, at.way(0, to));
+            let first = at.fragment(0, from, to, udp(1000, 53), piece(0));
+            let later = at.fragment(0, from, to, udp(1000, 53), piece(9));
+            at.send(&first, at.expected_verdict(0, to));
+            at.send(&later, at.expected_verdict(0, to));
             at.change("all is denied", &[0], |world| deny(&mut world.plans[0]));
             at.send(&later, "policy");
             at.change("all is allowed", &[0], |world| world.plans[0].policies.clear());
-            at.send(&later, at.way(0, to));
+            at.send(&later, at.expected_verdict(0, to));
             if from == FAR {
                 at.change("the VNI goes to domain 1", &[0, 1], |world| {
                     let [zero, one] = [0, 1].map(|of: usize| world.plans[of].networks[0].vni);
@@ -222,7 +222,7 @@ fn later_fragments_follow_policy_changes() {
                 });
                 // Neither domain has seen a first fragment on its new VNI.
                 at.send(&later, "fragment_state");
-                let other = at.piece(0, from, to, udp(1000, 53), piece(9));
+                let other = at.fragment(0, from, to, udp(1000, 53), piece(9));
                 at.send(&other, "fragment_state");
             }
         }
@@ -303,7 +303,7 @@ fn reply_in_flight_does_not_reverse_denied_connection() {
             at.warm(&forth, "deliver");
             at.warm(&back, "deliver");
             at.change("web may open nothing", &[0], |world| {
-                world.plans[0].policies = rules::silent(WEB);
+                world.plans[0].policies = rules::deny_egress(WEB);
             });
             for _ in 0..5 {
                 for packet in [&forth, &back, &forth] {
@@ -331,7 +331,7 @@ fn denied_syn_does_not_replace_ended_connection() {
             };
             at.send(&end, "deliver");
             at.change("web may open nothing", &[0], |world| {
-                world.plans[0].policies = rules::silent(WEB);
+                world.plans[0].policies = rules::deny_egress(WEB);
             });
             let syn = at.between(0, WEB, other, tcp((40_000, 80), SYN));
             for _ in 0..5 {
@@ -354,7 +354,7 @@ fn early_ack_does_not_hide_final_handshake_ack() {
     play(|at| {
         for other in [API, APP] {
             at.change("the other may open nothing", &[0], |world| {
-                world.plans[0].policies = rules::silent(other);
+                world.plans[0].policies = rules::deny_egress(other);
             });
             let forth = |flags| at.between(0, WEB, other, tcp((40_000, 80), flags));
             let back = |flags| at.between(0, other, WEB, tcp((80, 40_000), flags));
@@ -375,12 +375,12 @@ fn early_ack_does_not_hide_final_handshake_ack() {
 fn connection_ended_by_denied_syn_leaves_no_cached_flow() {
     play(|at| {
         at.change("nobody may open to web", &[0], |world| {
-            world.plans[0].policies = rules::closed(WEB);
+            world.plans[0].policies = rules::deny_ingress(WEB);
         });
         for other in [API, APP, FAR, STORE] {
             let [_, back] = at.connect(0, WEB, other);
             let end = at.between(0, WEB, other, tcp((40_000, 80), RST));
-            at.send(&end, at.way(0, other));
+            at.send(&end, at.expected_verdict(0, other));
             let syn = at.between(0, other, WEB, tcp((80, 40_000), SYN));
             for packet in [&syn, &back, &syn, &back] {
                 at.send(packet, "policy");
@@ -396,13 +396,13 @@ fn connection_ended_by_denied_syn_leaves_no_cached_flow() {
 fn replacement_connection_ignores_old_cached_flows() {
     play(|at| {
         at.change("nobody may open to web", &[0], |world| {
-            world.plans[0].policies = rules::closed(WEB);
+            world.plans[0].policies = rules::deny_ingress(WEB);
         });
         for other in [API, APP, FAR, STORE] {
             let [_, back] = at.connect(0, WEB, other);
             let forth = |flags| at.between(0, WEB, other, tcp((40_000, 80), flags));
             for packet in [forth(RST), forth(SYN)] {
-                at.send(&packet, at.way(0, other));
+                at.send(&packet, at.expected_verdict(0, other));
             }
             at.send(&back, "deliver");
             at.play.jump(Duration::from_secs(75));
@@ -418,7 +418,7 @@ fn fragments_cannot_overwrite_inspected_headers() {
     play(|at| {
         for (number, options) in [(7, false), (8, true)] {
             let piece = |offset| {
-                Some(Piece {
+                Some(Fragment {
                     number,
                     offset,
                     more: offset == 0,
@@ -426,16 +426,16 @@ fn fragments_cannot_overwrite_inspected_headers() {
                 })
             };
             for (from, to) in PAIRS {
-                let first = at.piece(0, from, to, udp(1000, 53), piece(0));
-                at.send(&first, at.way(0, to));
+                let first = at.fragment(0, from, to, udp(1000, 53), piece(0));
+                at.send(&first, at.expected_verdict(0, to));
                 // The headers take 8 bytes for UDP, plus 8 for IPv6 destination options.
                 let header = if options && !at.is_v4() { 2 } else { 1 };
                 for offset in 1..4 {
-                    let later = at.piece(0, from, to, udp(1000, 53), piece(offset));
+                    let later = at.fragment(0, from, to, udp(1000, 53), piece(offset));
                     let expected = if offset < header {
                         "tiny_fragment"
                     } else {
-                        at.way(0, to)
+                        at.expected_verdict(0, to)
                     };
                     at.send(&later, expected);
                 }

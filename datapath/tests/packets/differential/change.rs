@@ -2,9 +2,9 @@
 
 use overlay::object::domain::DefaultPolicy;
 
-use super::dice::Dice;
 use super::hosts::{B, C, HERE, node, vtep};
 use super::plan::{LABELS, MTUS, Plan};
+use super::rng::Rng;
 use super::world::World;
 use super::{routes, rules};
 
@@ -19,26 +19,26 @@ pub(crate) struct Changed {
 }
 
 /// Makes a random change, which is sometimes a no-op.
-pub(crate) fn one(dice: &mut Dice, world: &mut World) -> Changed {
-    let number = dice.below(world.plans.len());
+pub(crate) fn one(rng: &mut Rng, world: &mut World) -> Changed {
+    let number = rng.below(world.plans.len());
     let all: Vec<usize> = (0..world.plans.len()).collect();
-    let gone = world.plans.iter().position(|plan| plan.gone);
-    if let Some(number) = gone.filter(|_| dice.percent(50)) {
-        world.plans[number].gone = false;
+    let gone = world.plans.iter().position(|plan| plan.removed);
+    if let Some(number) = gone.filter(|_| rng.percent(50)) {
+        world.plans[number].removed = false;
         return Changed {
             what: format!("domain {number} comes back"),
             domains: vec![number],
             release: false,
         };
     }
-    let (what, domains, release) = match dice.below(40) {
-        0..2 => (peer(dice, world), all, false),
-        2 if world.plans.len() > 1 => (exchange(dice, world, number), all, false),
+    let (what, domains, release) = match rng.below(40) {
+        0..2 => (peer(rng, world), all, false),
+        2 if world.plans.len() > 1 => (exchange(rng, world, number), all, false),
         3 | 4 => {
-            world.plans[number].gone = true;
+            world.plans[number].removed = true;
             ("it goes", vec![number], true)
         }
-        _ => (within(dice, &mut world.plans[number]), vec![number], false),
+        _ => (within(rng, &mut world.plans[number]), vec![number], false),
     };
     Changed {
         what: format!("domain {number}: {what}"),
@@ -48,9 +48,9 @@ pub(crate) fn one(dice: &mut Dice, world: &mut World) -> Changed {
 }
 
 /// Changes a peer's tunnel addresses or route.
-fn peer(dice: &mut Dice, world: &mut World) -> &'static str {
-    let host = *dice.pick(&[B, C]);
-    match dice.below(4) {
+fn peer(rng: &mut Rng, world: &mut World) -> &'static str {
+    let host = *rng.pick(&[B, C]);
+    match rng.below(4) {
         0 => {
             if !world.unrouted.remove(&node(host)) {
                 world.unrouted.insert(node(host));
@@ -73,32 +73,32 @@ fn peer(dice: &mut Dice, world: &mut World) -> &'static str {
 }
 
 /// Swaps the VNIs of two networks in different domains.
-fn exchange(dice: &mut Dice, world: &mut World, number: usize) -> &'static str {
+fn exchange(rng: &mut Rng, world: &mut World, number: usize) -> &'static str {
     let other = (number + 1) % world.plans.len();
-    let [mine, theirs] = [number, other].map(|of| dice.below(world.plans[of].networks.len()));
+    let [mine, theirs] = [number, other].map(|of| rng.below(world.plans[of].networks.len()));
     let vni = world.plans[number].networks[mine].vni;
     world.plans[number].networks[mine].vni = std::mem::replace(&mut world.plans[other].networks[theirs].vni, vni);
     "a network exchanges its VNI with one of another domain"
 }
 
 /// Changes something within one domain.
-fn within(dice: &mut Dice, plan: &mut Plan) -> &'static str {
-    let one = dice.below(plan.endpoints.len());
+fn within(rng: &mut Rng, plan: &mut Plan) -> &'static str {
+    let one = rng.below(plan.endpoints.len());
     let network = plan.endpoints[one].network;
     let near: Vec<usize> = (0..plan.endpoints.len())
         .filter(|other| plan.endpoints[*other].network == network)
         .collect();
-    let other = *dice.pick(&near);
-    match dice.below(13) {
+    let other = *rng.pick(&near);
+    match rng.below(13) {
         12 => {
             plan.networks[network].flood ^= true;
             "another treatment of unknown unicast"
         }
         0 => {
-            plan.policies = if dice.percent(30) {
+            plan.policies = if rng.percent(30) {
                 rules::one_way()
             } else {
-                rules::random(dice)
+                rules::random(rng)
             };
             "other policies"
         }
@@ -108,30 +108,30 @@ fn within(dice: &mut Dice, plan: &mut Plan) -> &'static str {
             "no policies"
         }
         2 => {
-            let label = dice.below(LABELS);
+            let label = rng.below(LABELS);
             if !plan.endpoints[one].labels.remove(&label) {
                 plan.endpoints[one].labels.insert(label);
             }
             "another label"
         }
-        3 if dice.percent(50) => {
+        3 if rng.percent(50) => {
             plan.endpoints[one].host = None;
             "an endpoint is detached"
         }
         3 | 4 => {
-            plan.endpoints[one].host = Some(*dice.pick(&[HERE, B, C]));
+            plan.endpoints[one].host = Some(*rng.pick(&[HERE, B, C]));
             "an endpoint moves"
         }
         5 => {
-            plan.routes = routes::random(dice, plan);
+            plan.routes = routes::random(rng, plan);
             "other routes"
         }
         6 => {
-            plan.endpoints[one].leads ^= true;
+            plan.endpoints[one].routes_prefixes ^= true;
             "other prefixes"
         }
         7 => {
-            plan.networks[network].mtu = *dice.pick(&MTUS);
+            plan.networks[network].mtu = *rng.pick(&MTUS);
             "another MTU"
         }
         8 => {
@@ -145,7 +145,7 @@ fn within(dice: &mut Dice, plan: &mut Plan) -> &'static str {
             "two endpoints exchange their addresses"
         }
         10 => {
-            plan.networks[network].joined ^= dice.percent(50);
+            plan.networks[network].joined ^= rng.percent(50);
             "a network joins or leaves the router"
         }
         _ => "nothing",

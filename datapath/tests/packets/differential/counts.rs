@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use datapath::{AuditCount, DropCount, Rehearsal};
+use datapath::{AuditCount, DropCount, MapWriter};
 use overlay::forwarding::Direction;
 use overlay::model::{Reason, Verdict};
 use overlay::name::{DomainName, EndpointName, PolicyName};
 
-use super::flow::Sent;
+use super::flow::TestPacket;
 use super::functions::REFUSED;
 use super::run::Expected;
 
@@ -25,14 +25,14 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// Takes a new baseline.
-    pub(crate) fn begin(&mut self, maps: &Rehearsal) {
+    pub(crate) fn begin(&mut self, maps: &MapWriter) {
         self.drops = [drops(maps), Sums::new()];
         self.audits = [audits(maps), Sums::new()];
     }
 
     /// Records a packet's expected counts. Audit rules are not evaluated on the fast path (`fast`). A packet that is
     /// dropped after the flow lookup does not reveal its path, so either audit count is accepted.
-    pub(crate) fn add(&mut self, maps: &Rehearsal, sent: &Sent, expected: &Expected, fast: bool) {
+    pub(crate) fn add(&mut self, maps: &MapWriter, sent: &TestPacket, expected: &Expected, fast: bool) {
         let dropped = match &expected.verdict {
             _ if expected.refused => Some(REFUSED),
             Verdict::Drop { reason, .. } => Some(reason.name()),
@@ -68,7 +68,7 @@ impl Counts {
     }
 
     /// Compares the actual counters with the expected ones.
-    pub(crate) fn settle(&self, maps: &Rehearsal) -> Result<(), String> {
+    pub(crate) fn check(&self, maps: &MapWriter) -> Result<(), String> {
         let (drops, audits) = (drops(maps), audits(maps));
         let differs = differences(&self.drops, &drops);
         if !differs.is_empty() {
@@ -88,7 +88,7 @@ fn add<K: Ord>(sums: &mut Sums<K>, key: K, bytes: usize) {
     *sum = (sum.0 + 1, sum.1 + bytes as u64);
 }
 
-fn drops(maps: &Rehearsal) -> Sums<DropKey> {
+fn drops(maps: &MapWriter) -> Sums<DropKey> {
     let counted = maps.drops().expect("counters can be read");
     let key = |of: &DropCount| (of.domain.clone(), of.endpoint.clone(), of.reason);
     // The workload interfaces do not exist, so flooded copies to them fail as `kernel`.
@@ -96,7 +96,7 @@ fn drops(maps: &Rehearsal) -> Sums<DropKey> {
     real.map(|of| (key(of), (of.packets, of.bytes))).collect()
 }
 
-fn audits(maps: &Rehearsal) -> Sums<AuditKey> {
+fn audits(maps: &MapWriter) -> Sums<AuditKey> {
     let counted = maps.audits().expect("counters can be read");
     let key = |of: &AuditCount| (of.domain.clone(), of.policy.clone(), of.direction, of.number);
     counted.iter().map(|of| (key(of), (of.packets, of.bytes))).collect()

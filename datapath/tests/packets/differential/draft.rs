@@ -18,7 +18,7 @@ pub(crate) struct Draft {
     pub(crate) hops: u8,
     /// DSCP and ECN.
     pub(crate) class: u8,
-    pub(crate) fragment: Option<Piece>,
+    pub(crate) fragment: Option<Fragment>,
     /// The length of the IPv4 options, in 32-bit words.
     pub(crate) options: usize,
     /// The types of the IPv6 extension headers.
@@ -31,7 +31,7 @@ pub(crate) struct Draft {
 
 /// A fragment's identification and position.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Piece {
+pub(crate) struct Fragment {
     pub(crate) number: u16,
     /// In units of eight bytes.
     pub(crate) offset: u16,

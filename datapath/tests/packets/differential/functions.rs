@@ -5,7 +5,7 @@
 use aya::include_bytes_aligned;
 use overlay::model::{Account, Reason, Verdict};
 
-use super::flow::Sent;
+use super::flow::TestPacket;
 use super::hosts::GENEVE;
 use super::world::{Entrance, World};
 
@@ -19,7 +19,7 @@ const ETHERNET: usize = 14;
 const TUNNEL: usize = 16;
 
 /// Whether the domain's functions drop a packet, given the model's verdict for it.
-pub(crate) fn refuse(world: &World, sent: &Sent, verdict: &Verdict, account: &Account) -> bool {
+pub(crate) fn refuse(world: &World, sent: &TestPacket, verdict: &Verdict, account: &Account) -> bool {
     let is_asked = match verdict {
         Verdict::Deliver { .. } | Verdict::Encapsulate { .. } => true,
         Verdict::Drop { reason, .. } => matches!(reason, Reason::Mtu | Reason::NoRoute | Reason::Ecn),
@@ -31,14 +31,14 @@ pub(crate) fn refuse(world: &World, sent: &Sent, verdict: &Verdict, account: &Ac
         return false;
     }
     match sent.entrance {
-        Entrance::Port(..) => says_no(&sent.packet),
-        Entrance::Underlay => says_no(&sent.packet[start(&sent.packet)..]),
+        Entrance::Port(..) => picky_drops(&sent.packet),
+        Entrance::Underlay => picky_drops(&sent.packet[inner_offset(&sent.packet)..]),
         Entrance::Exhausted(..) | Entrance::Stack(..) => false,
     }
 }
 
 /// The offset of the inner frame in a valid tunnel packet.
-fn start(packet: &[u8]) -> usize {
+fn inner_offset(packet: &[u8]) -> usize {
     let udp = match packet[12..14] {
         [0x08, 0x00] => ETHERNET + usize::from(packet[14] & 0xf) * 4,
         _ => ETHERNET + 40,
@@ -52,7 +52,7 @@ fn start(packet: &[u8]) -> usize {
     udp + TUNNEL + options
 }
 
-fn says_no(frame: &[u8]) -> bool {
+fn picky_drops(frame: &[u8]) -> bool {
     let [source, destination] = match frame.get(12..14) {
         Some([0x08, 0x00]) => [29, 33],
         Some([0x86, 0xdd]) if frame[20] != 58 => [37, 53],

@@ -24,7 +24,6 @@
 mod cases;
 mod change;
 mod counts;
-mod dice;
 mod draft;
 mod elsewhere;
 mod flow;
@@ -36,6 +35,7 @@ mod odd;
 mod owners;
 mod plan;
 mod programs;
+mod rng;
 mod routes;
 mod rules;
 mod run;
@@ -53,13 +53,13 @@ use std::thread;
 /// The default number of packets.
 const PACKETS: usize = 60_000;
 /// The number of packets with `FABRIC_LONG`.
-const LONG: usize = 10_000_000;
+const LONG_RUN_PACKETS: usize = 10_000_000;
 /// Runs of up to this many packets are for debugging, and compare counters after each packet.
-const FEW: usize = 1000;
+const DEBUG_RUN_PACKETS: usize = 1000;
 /// The default first seed.
 const SEED: u64 = 1;
 /// The minimum number of occurrences of each verdict and drop reason per `PACKETS` packets.
-const LEAST: usize = 100;
+const MIN_OCCURRENCES: usize = 100;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
@@ -67,7 +67,7 @@ fn number(name: &str) -> Option<u64> {
 
 fn packets() -> usize {
     let usual = if std::env::var_os("FABRIC_LONG").is_some() {
-        LONG
+        LONG_RUN_PACKETS
     } else {
         PACKETS
     };
@@ -84,7 +84,7 @@ fn seed() -> AtomicU64 {
 fn assert_all_happened(statistics: &statistics::Statistics) {
     eprintln!("{statistics}");
     if statistics.packets >= PACKETS {
-        let rare = statistics.rare(LEAST);
+        let rare = statistics.rare(MIN_OCCURRENCES);
         assert!(rare.is_empty(), "too rare: {rare:?}");
     }
 }
@@ -92,13 +92,13 @@ fn assert_all_happened(statistics: &statistics::Statistics) {
 #[test]
 fn generator_covers_all_verdicts_and_drop_reasons() {
     let packets = packets().min(PACKETS);
-    assert_all_happened(&run::run(&seed(), packets, &mut run::Alone));
+    assert_all_happened(&run::run(&seed(), packets, &mut run::ModelOnly));
 }
 
 #[test]
 fn programs_match_the_model() {
     let packets = packets();
-    if !crate::bench::privileged() {
+    if !crate::harness::privileged() {
         return;
     }
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
@@ -106,9 +106,9 @@ fn programs_match_the_model() {
     let threads = if packets > PACKETS { cores } else { 1 };
     let seed = seed();
     let part = || {
-        let mut kernel = programs::Kernel::new(packets <= FEW).expect("privileged");
+        let mut kernel = programs::Kernel::new(packets <= DEBUG_RUN_PACKETS).expect("privileged");
         let statistics = run::run(&seed, packets.div_ceil(threads), &mut kernel);
-        kernel.leave();
+        kernel.release();
         statistics
     };
     let statistics = thread::scope(|scope| {

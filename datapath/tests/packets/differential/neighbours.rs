@@ -5,26 +5,26 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use etherparse::{ArpHardwareId, ArpOperation, ArpPacket, EtherType, PacketBuilder};
 use overlay::name::Mac;
 
-use super::dice::Dice;
 use super::draft::{Draft, Upper};
 use super::odd;
 use super::plan::addresses;
+use super::rng::Rng;
 use super::world::World;
 
 /// A link-local address that is not derived from a MAC address.
 const CHOSEN: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x77);
 
 /// A random ARP or ND frame from an endpoint.
-pub(crate) fn random(dice: &mut Dice, world: &World, domain: usize, endpoint: usize) -> Vec<u8> {
+pub(crate) fn random(rng: &mut Rng, world: &World, domain: usize, endpoint: usize) -> Vec<u8> {
     let router = Mac::try_from(world.plans[domain].router_mac()).unwrap();
     let endpoint = world.endpoint(domain, endpoint);
     let own = addresses(endpoint.network, endpoint.last);
     let lasts = [endpoint.last, endpoint.last, 1, 10, 11, 12, 13, 14, 99];
-    let other = addresses(endpoint.network, *dice.pick(&lasts));
+    let other = addresses(endpoint.network, *rng.pick(&lasts));
     let mac = endpoint.mac().octets();
-    let mut frame = if dice.percent(50) {
+    let mut frame = if rng.percent(50) {
         let lent = Ipv4Addr::from([10, endpoint.network as u8, 0, 200 + endpoint.number]);
-        arp(dice, mac, [v4(own[0]), lent], v4(other[0]))
+        arp(rng, mac, [v4(own[0]), lent], v4(other[0]))
     } else {
         let link_local = [endpoint.mac(), router].map(|mac| mac.link_local());
         let host = endpoint.host_mac().unwrap_or(endpoint.mac()).link_local();
@@ -40,11 +40,11 @@ pub(crate) fn random(dice: &mut Dice, world: &World, domain: usize, endpoint: us
             CHOSEN,
         ];
         let sources = [v6(own[1]), v6(own[1]), link_local[0], CHOSEN, Ipv6Addr::UNSPECIFIED];
-        let (source, target) = (*dice.pick(&sources), *dice.pick(&targets));
-        discovery(dice, mac, source, target)
+        let (source, target) = (*rng.pick(&sources), *rng.pick(&targets));
+        discovery(rng, mac, source, target)
     };
-    if dice.percent(15) {
-        let _ = odd::bytes(dice, &mut frame);
+    if rng.percent(15) {
+        let _ = odd::bytes(rng, &mut frame);
     }
     frame
 }
@@ -64,15 +64,15 @@ fn v6(address: IpAddr) -> Ipv6Addr {
 }
 
 /// Picks a destination MAC address: usually `group`, sometimes an endpoint's.
-fn to(dice: &mut Dice, group: [u8; 6]) -> [u8; 6] {
-    let station = [2, 0xaa, 0, 0, dice.below(2) as u8, 10 + dice.below(4) as u8];
-    *dice.pick(&[group, group, group, station])
+fn to(rng: &mut Rng, group: [u8; 6]) -> [u8; 6] {
+    let station = [2, 0xaa, 0, 0, rng.below(2) as u8, 10 + rng.below(4) as u8];
+    *rng.pick(&[group, group, group, station])
 }
 
-fn arp(dice: &mut Dice, mac: [u8; 6], [own, lent]: [Ipv4Addr; 2], target: Ipv4Addr) -> Vec<u8> {
-    let operation = *dice.pick(&[1, 1, 1, 1, 2, 3]);
-    let sender = *dice.pick(&[own, own, own, lent, lent, Ipv4Addr::UNSPECIFIED, target]);
-    let target = *dice.pick(&[target, target, target, sender]);
+fn arp(rng: &mut Rng, mac: [u8; 6], [own, lent]: [Ipv4Addr; 2], target: Ipv4Addr) -> Vec<u8> {
+    let operation = *rng.pick(&[1, 1, 1, 1, 2, 3]);
+    let sender = *rng.pick(&[own, own, own, lent, lent, Ipv4Addr::UNSPECIFIED, target]);
+    let target = *rng.pick(&[target, target, target, sender]);
     let packet = ArpPacket::new(
         ArpHardwareId::ETHERNET,
         EtherType::IPV4,
@@ -83,37 +83,37 @@ fn arp(dice: &mut Dice, mac: [u8; 6], [own, lent]: [Ipv4Addr; 2], target: Ipv4Ad
         &target.octets(),
     );
     let mut frame = Vec::new();
-    let builder = PacketBuilder::ethernet2(mac, to(dice, [0xff; 6])).arp(packet.unwrap());
+    let builder = PacketBuilder::ethernet2(mac, to(rng, [0xff; 6])).arp(packet.unwrap());
     builder.write(&mut frame).unwrap();
     frame
 }
 
-fn discovery(dice: &mut Dice, mac: [u8; 6], source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
-    let kind = *dice.pick(&[135, 135, 135, 136, 133, 143]);
+fn discovery(rng: &mut Rng, mac: [u8; 6], source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
+    let kind = *rng.pick(&[135, 135, 135, 136, 133, 143]);
     let body = if matches!(kind, 135 | 136) {
         target.octets().to_vec()
     } else {
         vec![0; 4]
     };
     let draft = Draft {
-        to: to(dice, [0x33, 0x33, 0xff, 0, 0, 1]),
+        to: to(rng, [0x33, 0x33, 0xff, 0, 0, 1]),
         from: mac,
         vlan: false,
         ether_type: None,
         source: source.into(),
         destination: "ff02::1:ff00:1".parse().unwrap(),
-        hops: if dice.percent(95) { 255 } else { 64 },
+        hops: if rng.percent(95) { 255 } else { 64 },
         class: 0,
         fragment: None,
         options: 0,
-        extensions: if dice.percent(5) { vec![60] } else { vec![] },
+        extensions: if rng.percent(5) { vec![60] } else { vec![] },
         upper: Upper::Icmp {
             kind,
-            code: u8::from(dice.percent(3)),
+            code: u8::from(rng.percent(3)),
             rest: [0; 4],
             body,
         },
-        payload: *dice.pick(&[0, 8]),
+        payload: *rng.pick(&[0, 8]),
         padding: 0,
     };
     draft.bytes()

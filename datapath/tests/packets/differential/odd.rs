@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::dice::Dice;
-use super::draft::{Draft, Piece, Upper};
+use super::draft::{Draft, Fragment, Upper};
 use super::hosts::{B, C, STRANGER, tunnel_ends};
-use super::tunnel::{Tunnel, resum};
+use super::rng::Rng;
+use super::tunnel::{Tunnel, fix_ipv4_checksum};
 
 /// Addresses that no packet should carry, IPv4 and IPv6.
 const MARTIANS: [[&str; 6]; 2] = [
@@ -28,28 +28,28 @@ const MARTIANS: [[&str; 6]; 2] = [
 ];
 
 /// Mutates one field of a frame and returns a description.
-pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], router: [u8; 6]) -> &'static str {
+pub(crate) fn field(rng: &mut Rng, draft: &mut Draft, ends: &[IpAddr; 2], router: [u8; 6]) -> &'static str {
     let v4 = draft.source.is_ipv4();
-    match dice.below(65) {
+    match rng.below(65) {
         0 | 27 | 28 | 32..35 | 42..44 | 50 | 57..60 => {
-            draft.hops = dice.below(3) as u8;
+            draft.hops = rng.below(3) as u8;
             "TTL"
         }
         1 | 29..=31 | 44..47 | 52..55 => {
-            draft.payload = dice.between(1200, 1500);
+            draft.payload = rng.between(1200, 1500);
             "length"
         }
         2 => {
-            draft.from[5] ^= 1 << dice.below(3);
+            draft.from[5] ^= 1 << rng.below(3);
             "source MAC"
         }
         3 => {
-            draft.to[5] ^= 1 << dice.below(8);
+            draft.to[5] ^= 1 << rng.below(8);
             "destination MAC"
         }
         4 | 40 => {
-            draft.to = *dice.pick(&[[0xff; 6], [0x33, 0x33, 0, 0, 0, 1], [1, 0, 0x5e, 0, 0, 1]]);
-            if dice.percent(60) {
+            draft.to = *rng.pick(&[[0xff; 6], [0x33, 0x33, 0, 0, 0, 1], [1, 0, 0x5e, 0, 0, 1]]);
+            if rng.percent(60) {
                 let group = if v4 { "224.0.0.1" } else { "ff02::1" };
                 draft.destination = group.parse().unwrap();
             }
@@ -72,8 +72,8 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
             "destination address"
         }
         9 => {
-            let martian = dice.pick(&MARTIANS[usize::from(!v4)]).parse().unwrap();
-            if dice.percent(80) {
+            let martian = rng.pick(&MARTIANS[usize::from(!v4)]).parse().unwrap();
+            if rng.percent(80) {
                 draft.destination = martian
             } else {
                 draft.source = martian
@@ -89,30 +89,30 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
             "a VLAN tag"
         }
         12 => {
-            draft.ether_type = Some(*dice.pick(&[0x0806, 0x0800, 0x86dd, 0x8137, 0x88cc]));
+            draft.ether_type = Some(*rng.pick(&[0x0806, 0x0800, 0x86dd, 0x8137, 0x88cc]));
             "ethertype"
         }
         13 if v4 => {
-            draft.options = dice.between(1, 10);
+            draft.options = rng.between(1, 10);
             "IPv4 options"
         }
         13 | 14 if !v4 => {
             let kinds = [0, 43, 60, 44];
-            draft.extensions = (0..dice.between(1, 9)).map(|_| *dice.pick(&kinds)).collect();
+            draft.extensions = (0..rng.between(1, 9)).map(|_| *rng.pick(&kinds)).collect();
             "extension headers"
         }
         15 | 16 => {
-            let number = dice.below(3) as u16;
-            draft.fragment = Some(Piece {
+            let number = rng.below(3) as u16;
+            draft.fragment = Some(Fragment {
                 number: draft.fragment.map_or(number, |piece| piece.number),
-                offset: dice.below(4) as u16,
-                more: dice.percent(50),
-                options: dice.percent(50),
+                offset: rng.below(4) as u16,
+                more: rng.percent(50),
+                options: rng.percent(50),
             });
             "a fragment"
         }
         17 | 48 | 51 | 61 => {
-            draft.fragment = Some(Piece {
+            draft.fragment = Some(Fragment {
                 number: 9,
                 offset: 0,
                 more: true,
@@ -120,31 +120,31 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
             });
             draft.payload = 0;
             if !matches!(draft.upper, Upper::Tcp { .. }) {
-                let number = *dice.pick(&[6, 17, 132, if v4 { 1 } else { 58 }]);
-                draft.upper = Upper::Other(number, vec![5; dice.below(9)]);
+                let number = *rng.pick(&[6, 17, 132, if v4 { 1 } else { 58 }]);
+                draft.upper = Upper::Other(number, vec![5; rng.below(9)]);
             }
             "a tiny fragment"
         }
-        18..20 | 49 | 60 | 62 => flags(dice, &mut draft.upper),
-        20 => ports(dice, &mut draft.upper),
+        18..20 | 49 | 60 | 62 => flags(rng, &mut draft.upper),
+        20 => ports(rng, &mut draft.upper),
         21 | 47 => {
             let client = if v4 { 68 } else { 546 };
-            draft.upper = match v4 || dice.percent(50) {
+            draft.upper = match v4 || rng.percent(50) {
                 true => Upper::Udp { ports: (67, client) },
-                false => icmp(134, dice.below(2) as u8),
+                false => icmp(134, rng.below(2) as u8),
             };
             "a server"
         }
         22 => {
-            draft.upper = icmp(dice.byte(), dice.below(2) as u8);
+            draft.upper = icmp(rng.byte(), rng.below(2) as u8);
             "ICMP"
         }
         23 => {
-            draft.class ^= dice.between(1, 3) as u8;
+            draft.class ^= rng.between(1, 3) as u8;
             "ECN"
         }
         24 => {
-            draft.upper = Upper::Other(*dice.pick(&[6, 17, 132, 1, 58, 99]), vec![0; dice.below(20)]);
+            draft.upper = Upper::Other(*rng.pick(&[6, 17, 132, 1, 58, 99]), vec![0; rng.below(20)]);
             draft.payload = 0;
             "upper layer"
         }
@@ -156,7 +156,7 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
         _ => {
             draft.destination = gateway(draft.destination);
             draft.to = router;
-            if dice.percent(70) {
+            if rng.percent(70) {
                 draft.upper = icmp(if v4 { 8 } else { 128 }, 0);
             }
             "to the gateway"
@@ -165,7 +165,7 @@ pub(crate) fn field(dice: &mut Dice, draft: &mut Draft, ends: &[IpAddr; 2], rout
 }
 
 /// Turns a frame into a broadcast, multicast, unknown unicast or non-IP frame, and returns a description.
-pub(crate) fn everybody(dice: &mut Dice, draft: &mut Draft) -> &'static str {
+pub(crate) fn make_bum(rng: &mut Rng, draft: &mut Draft) -> &'static str {
     let v4 = draft.source.is_ipv4();
     let groups: [([u8; 6], &str); 4] = if v4 {
         [
@@ -182,9 +182,9 @@ pub(crate) fn everybody(dice: &mut Dice, draft: &mut Draft) -> &'static str {
             ([0x33, 0x33, 0, 0, 0, 0x16], "ff02::16"),
         ]
     };
-    let (mac, group) = *dice.pick(&groups);
-    let unknown = [2, 0xaa, 0, 0, 9, dice.byte()];
-    match dice.below(13) {
+    let (mac, group) = *rng.pick(&groups);
+    let unknown = [2, 0xaa, 0, 0, 9, rng.byte()];
+    match rng.below(13) {
         0..4 | 11 => {
             (draft.to, draft.destination) = (mac, group.parse().unwrap());
             "a group"
@@ -195,7 +195,7 @@ pub(crate) fn everybody(dice: &mut Dice, draft: &mut Draft) -> &'static str {
         }
         5 | 6 => {
             draft.to = unknown;
-            if dice.percent(50) {
+            if rng.percent(50) {
                 let nobodys = if v4 { "10.0.0.77" } else { "fd00::77" };
                 draft.destination = nobodys.parse().unwrap();
             }
@@ -204,16 +204,16 @@ pub(crate) fn everybody(dice: &mut Dice, draft: &mut Draft) -> &'static str {
         7 if !v4 => {
             (draft.to, draft.destination) = (mac, group.parse().unwrap());
             draft.source = "::".parse().unwrap();
-            draft.upper = icmp(*dice.pick(&[131, 132, 133, 143, 128]), 0);
+            draft.upper = icmp(*rng.pick(&[131, 132, 133, 143, 128]), 0);
             "somebody without an address"
         }
         7 | 12 => {
-            draft.to = [1, 0x80, 0xc2, 0, 0, *dice.pick(&[0, 3, 14, 15, 16])];
+            draft.to = [1, 0x80, 0xc2, 0, 0, *rng.pick(&[0, 3, 14, 15, 16])];
             "what no bridge passes on"
         }
         _ => {
-            draft.ether_type = Some(*dice.pick(&[0x88cc, 0x1234, 0x0026, 0x8863, 0x88a8]));
-            draft.to = *dice.pick(&[mac, mac, unknown, draft.to, draft.from]);
+            draft.ether_type = Some(*rng.pick(&[0x88cc, 0x1234, 0x0026, 0x8863, 0x88a8]));
+            draft.to = *rng.pick(&[mac, mac, unknown, draft.to, draft.from]);
             "no IP packet"
         }
     }
@@ -228,20 +228,20 @@ fn icmp(kind: u8, code: u8) -> Upper {
     }
 }
 
-fn flags(dice: &mut Dice, upper: &mut Upper) -> &'static str {
+fn flags(rng: &mut Rng, upper: &mut Upper) -> &'static str {
     let ports = match upper {
         Upper::Tcp { ports, .. } | Upper::Udp { ports } | Upper::Sctp { ports } => *ports,
         Upper::Icmp { .. } | Upper::Other(..) => (80, 40_000),
     };
-    let flags = dice.byte();
+    let flags = rng.byte();
     *upper = Upper::Tcp { ports, flags };
     "TCP flags"
 }
 
-fn ports(dice: &mut Dice, upper: &mut Upper) -> &'static str {
+fn ports(rng: &mut Rng, upper: &mut Upper) -> &'static str {
     if let Upper::Tcp { ports, .. } | Upper::Udp { ports } | Upper::Sctp { ports } = upper {
-        ports.1 ^= 1 << dice.below(16);
-        if dice.percent(30) {
+        ports.1 ^= 1 << rng.below(16);
+        if rng.percent(30) {
             *ports = (ports.1, ports.0);
         }
     }
@@ -270,7 +270,7 @@ fn gateway(address: IpAddr) -> IpAddr {
 const PROBES: u32 = 0xff_fffe;
 
 /// Mutates one field of a tunnel and returns a description.
-pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
+pub(crate) fn tunnel(rng: &mut Rng, tunnel: &mut Tunnel) -> &'static str {
     let family = usize::from(!tunnel.source.is_ipv4());
     let arms: &[u8] = if tunnel.is_geneve() {
         &[
@@ -283,9 +283,9 @@ pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
             4, 4, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6,
         ]
     };
-    match *dice.pick(arms) {
+    match *rng.pick(arms) {
         0 => {
-            tunnel.source = tunnel_ends(*dice.pick(&[B, B, C, STRANGER]))[family];
+            tunnel.source = tunnel_ends(*rng.pick(&[B, B, C, STRANGER]))[family];
             "outer source"
         }
         1 => {
@@ -293,32 +293,32 @@ pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
             "outer destination"
         }
         2 => {
-            tunnel.vni = if dice.percent(20) {
+            tunnel.vni = if rng.percent(20) {
                 99
             } else {
-                tunnel.vni ^ 1 << dice.below(9)
+                tunnel.vni ^ 1 << rng.below(9)
             };
             "VNI"
         }
         3 => {
-            tunnel.port = *dice.pick(&[super::hosts::VXLAN, 6081, 53]);
+            tunnel.port = *rng.pick(&[super::hosts::VXLAN, 6081, 53]);
             "UDP port"
         }
         4 => {
-            tunnel.class = *dice.pick(&[1, 2, 3, 3, 3, 3]);
+            tunnel.class = *rng.pick(&[1, 2, 3, 3, 3, 3]);
             "outer ECN"
         }
         5 => "outer bytes",
         6 => {
-            tunnel.flags = dice.byte();
+            tunnel.flags = rng.byte();
             "tunnel flags"
         }
         7 => {
-            tunnel.flags = *dice.pick(&[0x80, 0x80, 0x40, 0x3f]);
+            tunnel.flags = *rng.pick(&[0x80, 0x80, 0x40, 0x3f]);
             "Geneve flags"
         }
         8 => {
-            tunnel.protocol = *dice.pick(&[0x0800, 0x86dd, 0x6559]);
+            tunnel.protocol = *rng.pick(&[0x0800, 0x86dd, 0x6559]);
             "Geneve protocol"
         }
         10 => "outer header",
@@ -328,82 +328,82 @@ pub(crate) fn tunnel(dice: &mut Dice, tunnel: &mut Tunnel) -> &'static str {
             "a probe"
         }
         _ => {
-            tunnel.options = options(dice);
+            tunnel.options = options(rng);
             "Geneve options"
         }
     }
 }
 
 /// Generates a few Geneve options, sometimes with an inconsistent length.
-fn options(dice: &mut Dice) -> Vec<u8> {
+fn options(rng: &mut Rng) -> Vec<u8> {
     let mut options = Vec::new();
-    for _ in 0..dice.between(1, 5) {
-        let words = dice.below(5) as u8;
-        let kind = if dice.percent(10) { 0x80 } else { dice.byte() & 0x7f };
-        options.extend([dice.byte(), dice.byte(), kind, dice.byte() & 0xe0 | words]);
+    for _ in 0..rng.between(1, 5) {
+        let words = rng.below(5) as u8;
+        let kind = if rng.percent(10) { 0x80 } else { rng.byte() & 0x7f };
+        options.extend([rng.byte(), rng.byte(), kind, rng.byte() & 0xe0 | words]);
         options.extend(vec![9; usize::from(words) * 4]);
     }
-    if dice.percent(20) {
+    if rng.percent(20) {
         options[3] ^= 1;
     }
     options
 }
 
 /// Applies the mutations of the outer headers that `Tunnel` has no field for.
-pub(crate) fn outside(dice: &mut Dice, tunnel: &Tunnel, mut packet: Vec<u8>, odd: &str) -> Vec<u8> {
+pub(crate) fn outside(rng: &mut Rng, tunnel: &Tunnel, mut packet: Vec<u8>, odd: &str) -> Vec<u8> {
     let header = tunnel.header();
     match odd {
-        "outer header" => outer_header(dice, tunnel.source.is_ipv4(), header - 8, &mut packet),
-        "a probe" if dice.percent(50) && packet.len() >= header + 8 + 18 => {
+        "outer header" => outer_header(rng, tunnel.source.is_ipv4(), header - 8, &mut packet),
+        "a probe" if rng.percent(50) && packet.len() >= header + 8 + 18 => {
             // Turn the packet into an unsolicited probe reply.
             packet[header + 20..header + 26].copy_from_slice(&[0x88, 0xb5, b'F', b'P', 1, 2]);
         }
-        "reserved bits" => packet[header + *dice.pick(&[0, 1, 2, 3, 7])] |= 1 << dice.below(8),
+        "reserved bits" => packet[header + *rng.pick(&[0, 1, 2, 3, 7])] |= 1 << rng.below(8),
         _ => {}
     }
     if odd != "outer bytes" {
         return packet;
     }
-    match dice.below(15) {
+    match rng.below(15) {
         // Set the More Fragments flag or a fragment offset.
         0..5 | 13.. if tunnel.source.is_ipv4() => packet[20] = 0x20,
         5 if tunnel.source.is_ipv4() => packet[21] = 1,
-        12 => packet[header - 3] = dice.byte() & 0x1f,
+        12 => packet[header - 3] = rng.byte() & 0x1f,
         // The VXLAN flags, or the Geneve version and options length.
-        6..12 => packet[header] = dice.byte(),
-        _ => packet.truncate(dice.between(header - 8, header + 30)),
+        6..12 => packet[header] = rng.byte(),
+        _ => packet.truncate(rng.between(header - 8, header + 30)),
     }
     packet
 }
 
 /// Corrupts an outer header: hop limit 0, a bad checksum, or inconsistent lengths.
-fn outer_header(dice: &mut Dice, v4: bool, udp: usize, packet: &mut [u8]) {
-    let arm = dice.below(16);
+fn outer_header(rng: &mut Rng, v4: bool, udp: usize, packet: &mut [u8]) {
+    let arm = rng.below(16);
     let (hops, length) = if v4 { (22, 17) } else { (21, 19) };
     match arm {
         0..5 => packet[hops] = 0,
-        5 => packet[udp + 5] ^= 1 << dice.below(5),
-        6 => packet[length] ^= 1 << dice.below(5),
+        5 => packet[udp + 5] ^= 1 << rng.below(5),
+        6 => packet[length] ^= 1 << rng.below(5),
         _ if v4 => {
-            packet[*dice.pick(&[15, 22, 24, 25])] ^= 4 << dice.below(4);
+            packet[*rng.pick(&[15, 22, 24, 25])] ^= 4 << rng.below(4);
             return;
         }
-        _ => packet[udp + 4] ^= 1 << dice.below(3),
+        _ => packet[udp + 4] ^= 1 << rng.below(3),
     }
     if v4 {
-        resum(packet);
+        fix_ipv4_checksum(packet);
     }
 }
 
 /// Overwrites random bytes or truncates the packet.
-pub(crate) fn bytes(dice: &mut Dice, packet: &mut Vec<u8>) -> &'static str {
-    if dice.percent(35) {
-        packet.truncate(dice.between(0, packet.len()));
+pub(crate) fn bytes(rng: &mut Rng, packet: &mut Vec<u8>) -> &'static str {
+    if rng.percent(35) {
+        packet.truncate(rng.between(0, packet.len()));
         return "cut";
     }
-    for _ in 0..dice.between(1, 3) {
-        let at = dice.below(packet.len().min(120));
-        packet[at] = dice.byte();
+    for _ in 0..rng.between(1, 3) {
+        let at = rng.below(packet.len().min(120));
+        packet[at] = rng.byte();
     }
     "bytes"
 }

@@ -21,8 +21,8 @@ use overlay::subnet::Subnet;
 use overlay::view::workload::Learned;
 use overlay::view::{EndpointView, NetworkView, PolicyVersion, RouterView, View};
 
-use super::dice::Dice;
 use super::hosts::{B, C, D, HERE, node};
+use super::rng::Rng;
 use super::{routes, rules};
 
 /// Endpoints use the labels `0..LABELS`.
@@ -46,7 +46,7 @@ pub(crate) struct Plan {
     /// Whether the domain has the test function from `functions.rs`.
     pub(crate) functions: bool,
     /// Treats all endpoints as detached, which removes the domain from this host.
-    pub(crate) gone: bool,
+    pub(crate) removed: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ pub(crate) struct Endpoint {
     pub(crate) host: Option<u8>,
     pub(crate) labels: BTreeSet<usize>,
     /// Whether it may send from its routed prefixes (see `behind`).
-    pub(crate) leads: bool,
+    pub(crate) routes_prefixes: bool,
     /// Whether it may use [`VIRTUAL_MAC`] and a prefix that contains [`SHARED`].
     pub(crate) shares: bool,
     pub(crate) learned: Learned,
@@ -79,44 +79,44 @@ pub(crate) struct Endpoint {
 }
 
 impl Plan {
-    pub(crate) fn random(dice: &mut Dice, number: usize) -> Self {
-        let networks: Vec<Net> = (0..dice.between(1, 3))
+    pub(crate) fn random(rng: &mut Rng, number: usize) -> Self {
+        let networks: Vec<Net> = (0..rng.between(1, 3))
             .map(|network| Net {
                 vni: (100 * (number + 1) + network) as u32,
-                mtu: *dice.pick(&MTUS),
-                joined: dice.percent(85),
-                flood: dice.percent(40),
+                mtu: *rng.pick(&MTUS),
+                joined: rng.percent(85),
+                flood: rng.percent(40),
             })
             .collect();
         let mut endpoints = Vec::new();
         for network in 0..networks.len() {
-            for number in 0..dice.between(3, 6) {
-                endpoints.push(Endpoint::random(dice, network, number as u8));
+            for number in 0..rng.between(3, 6) {
+                endpoints.push(Endpoint::random(rng, network, number as u8));
             }
         }
         // At least one endpoint is local.
         endpoints[0].host = Some(HERE);
         let mut plan = Self {
             number,
-            encapsulation: *dice.pick(&[Encapsulation::Vxlan, Encapsulation::Geneve]),
-            default_policy: if dice.percent(90) {
+            encapsulation: *rng.pick(&[Encapsulation::Vxlan, Encapsulation::Geneve]),
+            default_policy: if rng.percent(90) {
                 DefaultPolicy::Allow
             } else {
                 DefaultPolicy::Deny
             },
             networks,
-            router: dice.percent(85),
+            router: rng.percent(85),
             endpoints,
             routes: Vec::new(),
-            policies: rules::random(dice),
-            functions: dice.percent(35),
-            gone: false,
+            policies: rules::random(rng),
+            functions: rng.percent(35),
+            removed: false,
         };
-        if dice.percent(20) {
+        if rng.percent(20) {
             plan.policies = rules::one_way();
             plan.default_policy = DefaultPolicy::Deny;
         }
-        plan.routes = routes::random(dice, &plan);
+        plan.routes = routes::random(rng, &plan);
         plan
     }
 
@@ -156,7 +156,7 @@ impl Plan {
                 .map(|(number, net)| (name(number), self.seen(net, number)))
                 .collect(),
             endpoints: endpoints
-                .map(|endpoint| (endpoint.name(), endpoint.seen(self.gone)))
+                .map(|endpoint| (endpoint.name(), endpoint.seen(self.removed)))
                 .collect(),
             routers: router.map(|router| (router_name(), router)).into_iter().collect(),
             policies: self.policies.clone(),
@@ -211,15 +211,15 @@ impl Net {
 pub(crate) const MTUS: [u16; 4] = [1280, 1400, 1430, 1500];
 
 impl Endpoint {
-    fn random(dice: &mut Dice, network: usize, number: u8) -> Self {
+    fn random(rng: &mut Rng, network: usize, number: u8) -> Self {
         Self {
             network,
             number,
             mac: 10 + number,
             last: 10 + number,
-            host: Some(*dice.pick(&[HERE, HERE, HERE, HERE, HERE, B, B, B, B, C, C, C, D])),
-            labels: (0..LABELS).filter(|_| dice.percent(40)).collect(),
-            leads: dice.percent(30),
+            host: Some(*rng.pick(&[HERE, HERE, HERE, HERE, HERE, B, B, B, B, C, C, C, D])),
+            labels: (0..LABELS).filter(|_| rng.percent(40)).collect(),
+            routes_prefixes: rng.percent(30),
             shares: false,
             learned: Learned::default(),
             moved: number == 4,
@@ -228,7 +228,9 @@ impl Endpoint {
 
     fn seen(&self, gone: bool) -> EndpointView {
         let addresses: Vec<IpAddr> = addresses(self.network, self.last).into();
-        let behind = behind(self.network, self.number).into_iter().filter(|_| self.leads);
+        let behind = routed_prefixes(self.network, self.number)
+            .into_iter()
+            .filter(|_| self.routes_prefixes);
         let shared = ["10.0.0.96/28", "fd00::60/124"]
             .map(|text| text.parse().unwrap())
             .into_iter()
@@ -291,7 +293,7 @@ impl Endpoint {
 }
 
 /// The prefixes that an endpoint routes for. Each endpoint of a network has different ones.
-pub(crate) fn behind(network: usize, number: u8) -> BTreeSet<IpNet> {
+pub(crate) fn routed_prefixes(network: usize, number: u8) -> BTreeSet<IpNet> {
     let mut prefixes: BTreeSet<IpNet> = [
         format!("10.{}.{}.0/24", 100 + network, number),
         format!("fd64:{network}:{number}::/48"),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aya::Pod;
 use aya::maps::{HashMap, MapData};
-use datapath::{Config, Interface, Rehearsal};
+use datapath::{Config, Interface, MapWriter};
 use datapath_common::{
     Address, Bucket, Connection, ConnectionKey, Domain, FLOOD_PORT, FLOW_ENCAPSULATE, FLOW_FLOOD, FloodTarget, Flow,
     FlowKey, FragmentKey, FragmentState, KERNEL_STRICT, LIMIT_ICMP, LIMIT_SLOW, LimitKey, MemberKey, PEER_RESOLVED,
@@ -19,18 +19,18 @@ use datapath_common::{
 use nix::sched::{CloneFlags, setns, unshare};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::bench::{Bench, Context};
 use crate::book;
-use crate::chain::{self, Loaded};
+use crate::chain::{self, TestFunction};
+use crate::harness::{Context, Harness};
 use crate::namespace::must;
 
 use super::change::Changed;
 use super::counts::Counts;
-use super::flow::Sent;
+use super::flow::TestPacket;
 use super::functions;
 use super::hosts::{GENEVE, HERE, UNDERLAY_MTU, VXLAN, node, tunnel_ends};
 use super::run::{Expected, Programs};
-use super::seen::{Copies, Place, Seen};
+use super::seen::{Copies, Observed, Setting};
 use super::world::{Entrance, World};
 
 /// The programs' return values: `TC_ACT_UNSPEC` and `TC_ACT_SHOT`.
@@ -41,15 +41,15 @@ const UNDERLAY: [u32; 2] = [book::LOOPBACK, 77];
 /// A refill time in the far future, which stops a token bucket from refilling.
 const NEVER: u64 = u64::MAX / 2;
 /// Nanoseconds per thousandth of a `LIMIT_ICMP` token.
-const FILL: u128 = 10_000;
+const NANOS_PER_MILLITOKEN: u128 = 10_000;
 
 /// A pool of unused instances, since loading takes longer than most tests.
 static IDLE: Mutex<Vec<Kernel>> = Mutex::new(Vec::new());
 
 /// The loaded programs and their map contents.
 pub(crate) struct Kernel {
-    bench: Bench,
-    maps: Rehearsal,
+    harness: Harness,
+    maps: MapWriter,
     /// The chain for domains with functions, as `Domain` encodes it.
     chain: u32,
     counts: Counts,
@@ -58,7 +58,7 @@ pub(crate) struct Kernel {
     /// The domain and endpoint that the `BPF_PROG_TEST_RUN` interface currently stands for.
     port: Option<(usize, usize)>,
     /// Whether to compare the counters after every packet, which is slow.
-    careful: bool,
+    checks_every_packet: bool,
 }
 
 impl Kernel {
@@ -69,18 +69,21 @@ impl Kernel {
             setns(&kernel.namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
         }
         let kernel = idle.map_or_else(Self::load, Some)?;
-        Some(Self { careful, ..kernel })
+        Some(Self {
+            checks_every_packet: careful,
+            ..kernel
+        })
     }
 
     /// Returns the instance to the pool.
-    pub(crate) fn leave(self) {
+    pub(crate) fn release(self) {
         IDLE.lock().expect("lock poisoned").push(self);
     }
 
     fn load() -> Option<Self> {
         let namespace = namespace();
-        let mut bench = Bench::small()?;
-        let chain = chain::stand(&mut bench, 0, &[(&Loaded::of("picky", functions::PROGRAM), 0)]);
+        let mut bench = Harness::small()?;
+        let chain = chain::install_chain(&mut bench, 0, &[(&TestFunction::of("picky", functions::PROGRAM), 0)]);
         let [v4, v6] = tunnel_ends(HERE);
         let (IpAddr::V4(ipv4), IpAddr::V6(ipv6)) = (v4, v6) else {
             panic!("an IPv4 and an IPv6 address")
@@ -95,15 +98,15 @@ impl Kernel {
             strict_vxlan: false,
             connections: datapath::CONNECTIONS_MAX,
         };
-        let maps = Rehearsal::on(bench.loaded(), &config).expect("the maps are those of this build");
+        let maps = MapWriter::open(bench.loaded(), &config).expect("the maps are those of this build");
         Some(Self {
-            bench,
+            harness: bench,
             maps,
             chain,
             namespace,
             counts: Counts::default(),
             port: None,
-            careful: false,
+            checks_every_packet: false,
         })
     }
 
@@ -111,8 +114,8 @@ impl Kernel {
     fn set(&mut self, world: &World) {
         let [ipv4, ipv6] = tunnel_ends(HERE).map(address);
         let strict = if world.strict { KERNEL_STRICT } else { 0 };
-        let kernel = self.bench.kernel() | strict;
-        self.bench.settings(Settings {
+        let kernel = self.harness.kernel_flags() | strict;
+        self.harness.settings(Settings {
             ipv4,
             ipv6,
             kernel,
@@ -134,10 +137,10 @@ impl Kernel {
 
     /// Adds the function chains to a domain's entry, since the map writer does not handle functions.
     fn give_functions(&mut self, domain: &DomainName) {
-        let Some(number) = self.maps.number(domain, None) else {
+        let Some(number) = self.maps.local_id(domain, None) else {
             return;
         };
-        let Some(is) = self.bench.value::<u32, Domain>("DOMAINS", &number) else {
+        let Some(is) = self.harness.value::<u32, Domain>("DOMAINS", &number) else {
             return;
         };
         let with = Domain {
@@ -146,7 +149,7 @@ impl Kernel {
             ..is
         };
         // No invalidation is needed: applying the domain did that, and only the map writer may change generations.
-        self.bench.domain(number, with);
+        self.harness.domain(number, with);
     }
 
     /// Makes the `BPF_PROG_TEST_RUN` interface stand for an endpoint's port.
@@ -154,7 +157,7 @@ impl Kernel {
         if self.port.replace((domain, endpoint)) == Some((domain, endpoint)) {
             return;
         }
-        let mut ports = HashMap::<&mut MapData, u32, Port>::try_from(self.bench.map("PORTS")).unwrap();
+        let mut ports = HashMap::<&mut MapData, u32, Port>::try_from(self.harness.map("PORTS")).unwrap();
         match ports.get(&ifindex(world, domain, endpoint), 0) {
             Ok(port) => ports.insert(book::LOOPBACK, port, 0).unwrap(),
             // The entry may already be absent.
@@ -163,14 +166,14 @@ impl Kernel {
     }
 
     /// The key of the sender's `LIMIT_ICMP` bucket, for packets from a port.
-    fn bucket(&self, world: &World, sent: &Sent) -> Option<LimitKey> {
+    fn bucket(&self, world: &World, sent: &TestPacket) -> Option<LimitKey> {
         let Entrance::Port(domain, endpoint) = sent.entrance else {
             return None;
         };
         let plan = &world.plans[domain];
         let endpoint = self
             .maps
-            .number(&plan.domain(), Some(&plan.endpoints[endpoint].name()))?;
+            .local_id(&plan.domain(), Some(&plan.endpoints[endpoint].name()))?;
         Some(LimitKey {
             endpoint,
             kind: LIMIT_ICMP,
@@ -181,15 +184,15 @@ impl Kernel {
     fn exhaust(&mut self, world: &World, domain: usize, endpoint: usize) {
         let plan = &world.plans[domain];
         let name = plan.endpoints[endpoint].name();
-        if let Some(number) = self.maps.number(&plan.domain(), Some(&name)) {
-            self.bench.exhaust(number, LIMIT_SLOW);
+        if let Some(number) = self.maps.local_id(&plan.domain(), Some(&name)) {
+            self.harness.exhaust(number, LIMIT_SLOW);
         }
-        self.bench.forget_flows();
+        self.harness.clear_flows();
     }
 
     /// Resets all slow-path token buckets.
     fn recover(&mut self) {
-        let mut limits = HashMap::<&mut MapData, LimitKey, Bucket>::try_from(self.bench.map("LIMITS")).unwrap();
+        let mut limits = HashMap::<&mut MapData, LimitKey, Bucket>::try_from(self.harness.map("LIMITS")).unwrap();
         let keys: Vec<LimitKey> = limits.keys().map(Result::unwrap).collect();
         for key in keys.into_iter().filter(|key| key.kind == LIMIT_SLOW) {
             limits.remove(&key).unwrap();
@@ -199,7 +202,7 @@ impl Kernel {
     fn check_bucket(&mut self, key: Option<LimitKey>, expected: &Expected) -> Result<(), String> {
         let Some(key) = key else { return Ok(()) };
         let held = tokens(expected.errors_left[1]);
-        match self.bench.limit(key) {
+        match self.harness.limit(key) {
             Some(bucket) if bucket.tokens == held => Ok(()),
             other => Err(format!(
                 "the model has {held} tokens in {key:?}, the programs {other:?}"
@@ -212,22 +215,22 @@ impl Programs for Kernel {
     fn begin(&mut self, world: &World) {
         self.set(world);
         for number in 0..3 {
-            let nothing = World::nothing(number);
+            let nothing = World::empty_domain(number);
             let applied = self
                 .maps
                 .apply(&nothing, &BTreeMap::new(), |local, remote| peer(world, local, remote));
             applied.expect("removal cannot fill a map");
         }
-        self.maps.release_numbers().expect("removal cannot fill a map");
-        let bench = &mut self.bench;
-        bench.empty::<ConnectionKey, Connection>("CONNECTIONS");
-        bench.empty::<ConnectionKey, Connection>("HALF_OPEN");
-        bench.empty::<ConnectionKey, Connection>("CROWDED");
-        bench.empty::<u32, u64>("ESTABLISHED");
-        bench.empty::<FragmentKey, FragmentState>("FRAGMENTS");
-        bench.empty::<FragmentKey, FragmentState>("CROWDED_FRAGMENTS");
-        bench.empty::<LimitKey, Bucket>("LIMITS");
-        bench.forget_flows();
+        self.maps.release_ids().expect("removal cannot fill a map");
+        let harness = &mut self.harness;
+        harness.clear_map::<ConnectionKey, Connection>("CONNECTIONS");
+        harness.clear_map::<ConnectionKey, Connection>("HALF_OPEN");
+        harness.clear_map::<ConnectionKey, Connection>("CROWDED");
+        harness.clear_map::<u32, u64>("ESTABLISHED");
+        harness.clear_map::<FragmentKey, FragmentState>("FRAGMENTS");
+        harness.clear_map::<FragmentKey, FragmentState>("CROWDED_FRAGMENTS");
+        harness.clear_map::<LimitKey, Bucket>("LIMITS");
+        harness.clear_flows();
         for domain in 0..world.plans.len() {
             self.apply(world, domain);
         }
@@ -235,12 +238,12 @@ impl Programs for Kernel {
     }
 
     fn change(&mut self, world: &World, changed: &Changed) -> Result<(), String> {
-        self.counts.settle(&self.maps)?;
+        self.counts.check(&self.maps)?;
         for domain in &changed.domains {
             self.apply(world, *domain);
         }
         if changed.release {
-            self.maps.release_numbers().expect("removal cannot fill a map");
+            self.maps.release_ids().expect("removal cannot fill a map");
         }
         self.counts.begin(&self.maps);
         Ok(())
@@ -248,15 +251,17 @@ impl Programs for Kernel {
 
     fn age(&mut self, by: Duration) {
         let by = by.as_secs() as u32;
-        let bench = &mut self.bench;
+        let harness = &mut self.harness;
         for name in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
-            each::<ConnectionKey, Connection>(bench, name, |value| value.seen = value.seen.wrapping_sub(by));
+            modify_values::<ConnectionKey, Connection>(harness, name, |value| value.seen = value.seen.wrapping_sub(by));
         }
-        each::<FragmentKey, FragmentState>(bench, "FRAGMENTS", |value| value.seen = value.seen.wrapping_sub(by));
-        each::<FlowKey, Flow>(bench, "FLOWS", |value| value.told = value.told.wrapping_sub(by));
+        modify_values::<FragmentKey, FragmentState>(harness, "FRAGMENTS", |value| {
+            value.seen = value.seen.wrapping_sub(by)
+        });
+        modify_values::<FlowKey, Flow>(harness, "FLOWS", |value| value.told = value.told.wrapping_sub(by));
     }
 
-    fn takes(&self, packet: &[u8]) -> bool {
+    fn accepts(&self, packet: &[u8]) -> bool {
         let least = match packet.get(12..14) {
             Some([0x08, 0x00]) => 34,
             Some([0x86, 0xdd]) => 54,
@@ -266,7 +271,7 @@ impl Programs for Kernel {
         (least..=3712).contains(&packet.len())
     }
 
-    fn packet(&mut self, world: &World, sent: &Sent, expected: &Expected) -> Result<bool, String> {
+    fn packet(&mut self, world: &World, sent: &TestPacket, expected: &Expected) -> Result<bool, String> {
         let mut context = Context::default();
         let program = match sent.entrance {
             Entrance::Port(domain, endpoint) => {
@@ -288,18 +293,18 @@ impl Programs for Kernel {
         let key = self.bucket(world, sent);
         if let Some(key) = key {
             let tokens = tokens(expected.errors_left[0]);
-            self.bench.put("LIMITS", key, Bucket { tokens, filled: NEVER });
+            self.harness.put("LIMITS", key, Bucket { tokens, filled: NEVER });
         }
-        let bench = &mut self.bench;
-        bench.forget_trace();
-        let (returned, out, _) = bench
+        let harness = &mut self.harness;
+        harness.clear_trace();
+        let (returned, out, _) = harness
             .run(program, &sent.packet, context)
             .map_err(|error| format!("not run: {error}"))?;
-        let trace = bench.trace();
+        let trace = harness.trace();
         let tunnelled = trace.flags & FLOW_ENCAPSULATE != 0;
-        let seen = Seen {
-            copies: copies(bench, &trace),
-            peer: tunnelled.then(|| bench.peer_of(trace.peer)),
+        let seen = Observed {
+            copies: copies(harness, &trace),
+            peer: tunnelled.then(|| harness.peer_of(trace.peer)),
             returned,
             passed: returned == PASSED,
             dropped: returned == DROPPED,
@@ -311,7 +316,7 @@ impl Programs for Kernel {
             self.recover();
         }
         self.counts.add(&self.maps, sent, expected, fast);
-        let place = Place {
+        let place = Setting {
             world,
             maps: &self.maps,
         };
@@ -322,42 +327,42 @@ impl Programs for Kernel {
         };
         let agreed = agreed.and_then(|()| self.check_bucket(key, expected));
         match agreed.and_then(|()| {
-            if self.careful {
-                self.counts.settle(&self.maps)
+            if self.checks_every_packet {
+                self.counts.check(&self.maps)
             } else {
                 Ok(())
             }
         }) {
             Ok(()) => Ok(fast),
             Err(why) => {
-                let near = connections(&mut self.bench, &sent.packet);
+                let near = connections(&mut self.harness, &sent.packet);
                 Err(format!("{why}\nconnections: {near:#?}"))
             }
         }
     }
 
     fn end(&mut self) -> Result<(), String> {
-        self.counts.settle(&self.maps)
+        self.counts.check(&self.maps)
     }
 }
 
 /// The endpoints' local IDs and the peers' addresses that received a flooded copy.
-fn copies(bench: &mut Bench, trace: &Trace) -> Copies {
+fn copies(harness: &mut Harness, trace: &Trace) -> Copies {
     let mut copies = Copies::default();
     if trace.flags & FLOW_FLOOD == 0 {
         return copies;
     }
-    let segment = bench.value::<u32, Segment>("SEGMENTS", &trace.vni).unwrap();
+    let segment = harness.value::<u32, Segment>("SEGMENTS", &trace.vni).unwrap();
     for index in (0..segment.flood_targets).filter(|index| trace.copies >> index & 1 == 1) {
         let key = MemberKey {
             set: segment.flood,
             index,
         };
-        let member = bench.value::<MemberKey, FloodTarget>("FLOODS", &key).unwrap();
+        let member = harness.value::<MemberKey, FloodTarget>("FLOODS", &key).unwrap();
         if member.kind == FLOOD_PORT {
             copies.endpoints.insert(member.endpoint);
         } else {
-            copies.hosts.insert(bench.peer_of(member.target).remote);
+            copies.hosts.insert(harness.peer_of(member.target).remote);
         }
     }
     copies
@@ -365,15 +370,15 @@ fn copies(bench: &mut Bench, trace: &Trace) -> Copies {
 
 /// The thousandths of a token that accrue in `time`.
 fn tokens(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos() / FILL).unwrap()
+    u64::try_from(time.as_nanos() / NANOS_PER_MILLITOKEN).unwrap()
 }
 
 /// The conntrack entries whose two addresses both occur in the packet, for failure messages.
-fn connections(bench: &mut Bench, packet: &[u8]) -> Vec<(&'static str, ConnectionKey, Connection)> {
+fn connections(harness: &mut Harness, packet: &[u8]) -> Vec<(&'static str, ConnectionKey, Connection)> {
     let carries = |address: &[u8; 16]| packet.windows(4).any(|bytes| bytes == &address[12..]);
     let mut found = Vec::new();
     for name in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
-        let map = HashMap::<&mut MapData, ConnectionKey, Connection>::try_from(bench.map(name)).unwrap();
+        let map = HashMap::<&mut MapData, ConnectionKey, Connection>::try_from(harness.map(name)).unwrap();
         let entries = map.iter().map(Result::unwrap);
         let near = entries.filter(|(key, _)| carries(&key.source) && carries(&key.destination));
         found.extend(near.map(|(key, value)| (name, key, value)));
@@ -385,12 +390,12 @@ fn connections(bench: &mut Bench, packet: &[u8]) -> Vec<(&'static str, Connectio
 #[test]
 fn releasing_local_id_clears_fragment_state() {
     let Some(mut kernel) = Kernel::new(false) else { return };
-    let nothing = World::nothing(0);
+    let nothing = World::empty_domain(0);
     let no_peer = |_, _| unreachable!("it has no hosts");
     let applied = kernel.maps.apply(&nothing, &BTreeMap::new(), no_peer);
     applied.expect("apply the empty domain");
     let key = FragmentKey {
-        domain: kernel.maps.number(&nothing.domain, None).expect("it was applied"),
+        domain: kernel.maps.local_id(&nothing.domain, None).expect("it was applied"),
         ingress: 1,
         identification: 1,
         protocol: 17,
@@ -405,17 +410,17 @@ fn releasing_local_id_clears_fragment_state() {
     };
     const MAPS: [&str; 2] = ["FRAGMENTS", "CROWDED_FRAGMENTS"];
     for map in MAPS {
-        kernel.bench.put(map, key, first);
+        kernel.harness.put(map, key, first);
     }
-    kernel.maps.release_numbers().expect("removal cannot fill a map");
-    let left = MAPS.map(|map| kernel.bench.value::<_, FragmentState>(map, &key));
+    kernel.maps.release_ids().expect("removal cannot fill a map");
+    let left = MAPS.map(|map| kernel.harness.value::<_, FragmentState>(map, &key));
     assert_eq!(left, [None, None]);
-    kernel.leave();
+    kernel.release();
 }
 
 /// Modifies every value of a hash map.
-fn each<K: Pod, V: Pod>(bench: &mut Bench, name: &str, change: impl Fn(&mut V)) {
-    let mut map = HashMap::<&mut MapData, K, V>::try_from(bench.map(name)).unwrap();
+fn modify_values<K: Pod, V: Pod>(harness: &mut Harness, name: &str, change: impl Fn(&mut V)) {
+    let mut map = HashMap::<&mut MapData, K, V>::try_from(harness.map(name)).unwrap();
     let entries: Vec<(K, V)> = map.iter().map(Result::unwrap).collect();
     for (key, mut value) in entries {
         change(&mut value);

@@ -6,8 +6,8 @@ use ipnet::IpNet;
 use overlay::object::router::{StaticRoute, Target};
 use overlay::prefix::Prefix;
 
-use super::dice::Dice;
-use super::plan::{Plan, addresses, behind};
+use super::plan::{Plan, addresses, routed_prefixes};
+use super::rng::Rng;
 
 /// Destinations outside of all subnets, for static routes and for packets.
 pub(crate) const OUTSIDE: [&str; 6] = [
@@ -19,12 +19,12 @@ pub(crate) const OUTSIDE: [&str; 6] = [
     "2001:db8:5::/48",
 ];
 
-pub(crate) fn random(dice: &mut Dice, plan: &Plan) -> Vec<StaticRoute> {
+pub(crate) fn random(rng: &mut Rng, plan: &Plan) -> Vec<StaticRoute> {
     let mut routes = Vec::new();
-    for endpoint in plan.endpoints.iter().filter(|endpoint| endpoint.leads) {
-        for prefix in behind(endpoint.network, endpoint.number) {
+    for endpoint in plan.endpoints.iter().filter(|endpoint| endpoint.routes_prefixes) {
+        for prefix in routed_prefixes(endpoint.network, endpoint.number) {
             let outside = prefix.prefix_len() > 0 && prefix.prefix_len() < prefix.max_prefix_len();
-            if outside && dice.percent(80) {
+            if outside && rng.percent(80) {
                 let hop = addresses(endpoint.network, endpoint.last)[usize::from(!prefix.addr().is_ipv4())];
                 routes.push(route(prefix, via(vec![hop])));
             }
@@ -32,18 +32,18 @@ pub(crate) fn random(dice: &mut Dice, plan: &Plan) -> Vec<StaticRoute> {
     }
     for destination in OUTSIDE {
         let destination: IpNet = destination.parse().unwrap();
-        if dice.percent(70) {
-            routes.push(route(destination, one(dice, plan, destination.addr().is_ipv4())));
+        if rng.percent(70) {
+            routes.push(route(destination, one(rng, plan, destination.addr().is_ipv4())));
         }
     }
-    if dice.percent(30) {
-        routes.push(route("0.0.0.0/0".parse().unwrap(), one(dice, plan, true)));
+    if rng.percent(30) {
+        routes.push(route("0.0.0.0/0".parse().unwrap(), one(rng, plan, true)));
     }
     // Add a host route that overrides the connected route to one endpoint.
-    if dice.percent(25) {
-        let (endpoint, v4) = (dice.pick(&plan.endpoints), dice.percent(50));
+    if rng.percent(25) {
+        let (endpoint, v4) = (rng.pick(&plan.endpoints), rng.percent(50));
         let before = addresses(endpoint.network, endpoint.last)[usize::from(!v4)];
-        routes.push(route(IpNet::from(before), one(dice, plan, v4)));
+        routes.push(route(IpNet::from(before), one(rng, plan, v4)));
     }
     routes
 }
@@ -56,9 +56,9 @@ fn via(hops: Vec<IpAddr>) -> Target {
     Target::Via(hops.try_into().unwrap())
 }
 
-fn one(dice: &mut Dice, plan: &Plan, v4: bool) -> Target {
+fn one(rng: &mut Rng, plan: &Plan, v4: bool) -> Target {
     let of_family = |network, last| addresses(network, last)[usize::from(!v4)];
-    match dice.below(10) {
+    match rng.below(10) {
         0..4 => Target::Blackhole,
         // An unassigned next hop.
         4 => via(vec![of_family(0, 99)]),
@@ -72,7 +72,7 @@ fn one(dice: &mut Dice, plan: &Plan, v4: bool) -> Target {
                 return Target::Blackhole;
             }
             let mut hops: Vec<IpAddr> = (0..3)
-                .map(|_| dice.pick(&attached))
+                .map(|_| rng.pick(&attached))
                 .map(|endpoint| of_family(endpoint.network, endpoint.last))
                 .collect();
             hops.sort_unstable();

@@ -11,8 +11,8 @@ use overlay::object::policy::{Action, Peer, PortRange, Ports, Rule, Rules, Selec
 use overlay::prefix::Prefix;
 use overlay::view::PolicyVersion;
 
-use super::dice::Dice;
 use super::plan::LABELS;
+use super::rng::Rng;
 
 /// The ports that generated packets and rules use, so that they often match.
 pub(crate) const PORTS: [u16; 5] = [53, 80, 443, 8080, 40_000];
@@ -20,31 +20,31 @@ pub(crate) const PORTS: [u16; 5] = [53, 80, 443, 8080, 40_000];
 type Policies = BTreeMap<PolicyName, Vec<PolicyVersion>>;
 
 /// Up to three policies, of one or two versions.
-pub(crate) fn random(dice: &mut Dice) -> Policies {
-    let policies = 0..*dice.pick(&[0, 1, 2, 3]);
+pub(crate) fn random(rng: &mut Rng) -> Policies {
+    let policies = 0..*rng.pick(&[0, 1, 2, 3]);
     let policy = |number| {
-        let versions = 0..if dice.percent(25) { 2 } else { 1 };
-        let versions = versions.map(|_| version(dice)).collect();
+        let versions = 0..if rng.percent(25) { 2 } else { 1 };
+        let versions = versions.map(|_| version(rng)).collect();
         (format!("policy-{number}").parse().unwrap(), versions)
     };
     policies.map(policy).collect()
 }
 
-fn version(dice: &mut Dice) -> PolicyVersion {
+fn version(rng: &mut Rng) -> PolicyVersion {
     let all = Selector::default();
-    let applies_to = if dice.percent(50) { all } else { label(dice) };
+    let applies_to = if rng.percent(50) { all } else { label(rng) };
     let mut rules = [Vec::new(), Vec::new()];
-    for _ in 0..dice.between(1, 4) {
-        let rule = rule(action(dice), peer(dice), traffic(dice));
-        rules[dice.below(2)].push(rule);
+    for _ in 0..rng.between(1, 4) {
+        let rule = rule(action(rng), peer(rng), traffic(rng));
+        rules[rng.below(2)].push(rule);
     }
     let [ingress, egress] = rules;
-    match dice.below(60) {
+    match rng.below(60) {
         0 => PolicyVersion::Deleted,
         1 => PolicyVersion::Unreadable,
         _ => PolicyVersion::Says(SecurityPolicySpec {
             description: Default::default(),
-            priority: *dice.pick(&[1000, 1000, 1000, 7, 2000]),
+            priority: *rng.pick(&[1000, 1000, 1000, 7, 2000]),
             applies_to,
             rules: Rules::new(ingress, egress).unwrap(),
         }),
@@ -76,12 +76,12 @@ pub(crate) fn only(action: Action, traffic: Traffic) -> Policies {
 }
 
 /// Denies all egress from endpoints with the label.
-pub(crate) fn silent(label: usize) -> Policies {
+pub(crate) fn deny_egress(label: usize) -> Policies {
     denied(label, |deny| Rules::new(vec![], deny).unwrap())
 }
 
 /// Denies all ingress to endpoints with the label.
-pub(crate) fn closed(label: usize) -> Policies {
+pub(crate) fn deny_ingress(label: usize) -> Policies {
     denied(label, |deny| Rules::new(deny, vec![]).unwrap())
 }
 
@@ -96,8 +96,8 @@ fn denied(label: usize, rules: impl Fn(Vec<Rule>) -> Rules) -> Policies {
 }
 
 /// One policy with several concurrent versions, each of which matches all traffic.
-pub(crate) fn versions(said: &[(u16, Action)]) -> Policies {
-    let versions = said
+pub(crate) fn versions(specs: &[(u16, Action)]) -> Policies {
+    let versions = specs
         .iter()
         .map(|(priority, action)| everywhere(*priority, *action, Traffic::Any));
     [("versions".parse().unwrap(), versions.collect())].into()
@@ -122,17 +122,17 @@ fn rule(action: Action, peer: Option<Peer>, traffic: Traffic) -> Rule {
     }
 }
 
-fn action(dice: &mut Dice) -> Action {
-    match dice.below(10) {
+fn action(rng: &mut Rng) -> Action {
+    match rng.below(10) {
         0..7 => Action::Allow,
         7 => Action::Deny,
         _ => Action::Audit,
     }
 }
 
-fn label(dice: &mut Dice) -> Selector {
+fn label(rng: &mut Rng) -> Selector {
     // No endpoint has the last label.
-    selector(dice.below(LABELS + 1))
+    selector(rng.below(LABELS + 1))
 }
 
 fn selector(label: usize) -> Selector {
@@ -142,7 +142,7 @@ fn selector(label: usize) -> Selector {
     }
 }
 
-fn peer(dice: &mut Dice) -> Option<Peer> {
+fn peer(rng: &mut Rng) -> Option<Peer> {
     let prefixes = [
         "10.0.0.0/24",
         "10.1.0.8/29",
@@ -152,24 +152,24 @@ fn peer(dice: &mut Dice) -> Option<Peer> {
         "::/0",
         "10.0.0.11/32",
     ];
-    let prefix = Prefix::try_from(dice.pick(&prefixes).parse::<IpNet>().unwrap()).unwrap();
-    match dice.below(3) {
+    let prefix = Prefix::try_from(rng.pick(&prefixes).parse::<IpNet>().unwrap()).unwrap();
+    match rng.below(3) {
         0 => None,
-        1 => Some(Peer::Selector(label(dice))),
+        1 => Some(Peer::Selector(label(rng))),
         _ => Some(Peer::Cidrs(vec![prefix].try_into().unwrap())),
     }
 }
 
-fn traffic(dice: &mut Dice) -> Traffic {
-    let port = *dice.pick(&PORTS);
-    let low = if dice.percent(50) { port } else { 1 };
+fn traffic(rng: &mut Rng) -> Traffic {
+    let port = *rng.pick(&PORTS);
+    let low = if rng.percent(50) { port } else { 1 };
     let ports = Ports::of(vec![PortRange::new(low, port).unwrap()]).unwrap();
-    match dice.below(8) {
+    match rng.below(8) {
         0..3 => Traffic::Any,
         3 => Traffic::Tcp(ports),
         4 => Traffic::Udp(ports),
         5 => Traffic::Sctp(ports),
-        6 => Traffic::Icmp(dice.percent(60).then(|| (*dice.pick(&[8, 128, 13]), None))),
-        _ => Traffic::Number(*dice.pick(&[6, 17, 47])),
+        6 => Traffic::Icmp(rng.percent(60).then(|| (*rng.pick(&[8, 128, 13]), None))),
+        _ => Traffic::Number(*rng.pick(&[6, 17, 47])),
     }
 }

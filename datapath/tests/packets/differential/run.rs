@@ -7,15 +7,15 @@ use std::time::Duration;
 use overlay::model::{Account, Model, Verdict};
 
 use super::change::Changed;
-use super::dice::Dice;
-use super::flow::{self, Sent};
+use super::flow::{self, TestPacket};
 use super::functions;
 use super::hosts::{HERE, node};
+use super::rng::Rng;
 use super::statistics::Statistics;
 use super::world::{Entrance, World};
 
 /// The number of packets per random network configuration.
-const WORLD: usize = 400;
+const PACKETS_PER_WORLD: usize = 400;
 /// The usual time between two packets. It is long enough that an endpoint's ICMP error bucket never empties.
 const STEP: Duration = Duration::from_millis(11);
 /// Time jumps, in seconds. Neither a single jump nor the sum of two is close to a timeout.
@@ -34,7 +34,7 @@ pub(crate) struct Expected {
 
 /// The outcome of a packet.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct Outcome {
     pub(crate) verdict: Verdict,
     /// Whether a function dropped the packet.
     pub(crate) refused: bool,
@@ -51,17 +51,17 @@ pub(crate) trait Programs {
     /// Ages the runtime state by `by`.
     fn age(&mut self, by: Duration);
     /// Whether the packet can be injected.
-    fn takes(&self, packet: &[u8]) -> bool;
+    fn accepts(&self, packet: &[u8]) -> bool;
     /// Runs a packet and checks it against `expected`. Returns whether it took the fast path.
-    fn packet(&mut self, world: &World, sent: &Sent, expected: &Expected) -> Result<bool, String>;
+    fn packet(&mut self, world: &World, sent: &TestPacket, expected: &Expected) -> Result<bool, String>;
     /// Checks the counters.
     fn end(&mut self) -> Result<(), String>;
 }
 
 /// A no-op implementation, for running only the model.
-pub(crate) struct Alone;
+pub(crate) struct ModelOnly;
 
-impl Programs for Alone {
+impl Programs for ModelOnly {
     fn begin(&mut self, _: &World) {}
 
     fn change(&mut self, _: &World, _: &Changed) -> Result<(), String> {
@@ -70,11 +70,11 @@ impl Programs for Alone {
 
     fn age(&mut self, _: Duration) {}
 
-    fn takes(&self, _: &[u8]) -> bool {
+    fn accepts(&self, _: &[u8]) -> bool {
         true
     }
 
-    fn packet(&mut self, _: &World, _: &Sent, _: &Expected) -> Result<bool, String> {
+    fn packet(&mut self, _: &World, _: &TestPacket, _: &Expected) -> Result<bool, String> {
         Ok(false)
     }
 
@@ -84,16 +84,16 @@ impl Programs for Alone {
 }
 
 /// Feeds packets, configuration changes and time jumps to both the model and the implementation under test.
-pub(crate) struct Play<'a> {
+pub(crate) struct Simulation<'a> {
     pub(crate) world: World,
     model: Model,
     programs: &'a mut dyn Programs,
     now: Duration,
     /// A log of changes, time jumps and packets, for failure messages.
-    pub(crate) story: Vec<String>,
+    pub(crate) log: Vec<String>,
 }
 
-impl<'a> Play<'a> {
+impl<'a> Simulation<'a> {
     pub(crate) fn new(world: World, programs: &'a mut dyn Programs) -> Self {
         programs.begin(&world);
         Self {
@@ -101,13 +101,13 @@ impl<'a> Play<'a> {
             world,
             programs,
             now: Duration::ZERO,
-            story: Vec::new(),
+            log: Vec::new(),
         }
     }
 
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut World) -> Changed) -> Result<(), String> {
         let changed = change(&mut self.world);
-        self.story.push(format!(" {}", changed.what));
+        self.log.push(format!(" {}", changed.what));
         *self.model.host_mut(node(HERE)).unwrap() = self.world.host();
         if changed.release {
             self.model.prune_state(node(HERE));
@@ -117,7 +117,7 @@ impl<'a> Play<'a> {
 
     /// Advances the time and ages the runtime state.
     pub(crate) fn jump(&mut self, by: Duration) {
-        self.story.push(format!(" {} s later", by.as_secs()));
+        self.log.push(format!(" {} s later", by.as_secs()));
         self.now += by;
         self.programs.age(by);
     }
@@ -128,7 +128,7 @@ impl<'a> Play<'a> {
     }
 
     /// Runs a packet through the model and the implementation, and compares them.
-    pub(crate) fn send(&mut self, sent: &Sent) -> Result<Done, String> {
+    pub(crate) fn send(&mut self, sent: &TestPacket) -> Result<Outcome, String> {
         let errors_left = |play: &Self| match sent.entrance {
             Entrance::Port(domain, endpoint) => play.model.icmp_tokens(&play.world.ingress(domain, endpoint), play.now),
             Entrance::Exhausted(..) | Entrance::Stack(..) | Entrance::Underlay => Duration::ZERO,
@@ -147,13 +147,13 @@ impl<'a> Play<'a> {
         };
         let account = self.model.account(node(HERE));
         let refused = functions::refuse(&self.world, sent, &verdict, &account);
-        let said = format!(
+        let entry = format!(
             " {:?} {} {}\n  {verdict:02x?}, refused: {refused}",
             sent.entrance,
-            sent.odd,
+            sent.mutation,
             hex(&sent.packet)
         );
-        self.story.push(said);
+        self.log.push(entry);
         let expected = Expected {
             verdict,
             account,
@@ -162,7 +162,7 @@ impl<'a> Play<'a> {
             errors_left: [before, if refused { before } else { errors_left(self) }],
         };
         let fast = self.programs.packet(&self.world, sent, &expected)?;
-        Ok(Done {
+        Ok(Outcome {
             verdict: expected.verdict,
             refused,
             fast,
@@ -170,8 +170,8 @@ impl<'a> Play<'a> {
     }
 
     /// Whether such a packet can be sent.
-    pub(crate) fn takes(&self, sent: &Sent) -> bool {
-        self.programs.takes(&sent.packet)
+    pub(crate) fn accepts(&self, sent: &TestPacket) -> bool {
+        self.programs.accepts(&sent.packet)
     }
 
     /// Checks the counters.
@@ -187,62 +187,67 @@ pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut dyn Programs
     while statistics.packets < packets {
         // Each configuration has its own seed, so that it can be replayed alone.
         let seed = seeds.fetch_add(1, Ordering::Relaxed);
-        world(seed, WORLD.min(packets - statistics.packets), programs, &mut statistics);
+        world(
+            seed,
+            PACKETS_PER_WORLD.min(packets - statistics.packets),
+            programs,
+            &mut statistics,
+        );
     }
     statistics
 }
 
 fn world(seed: u64, packets: usize, programs: &mut dyn Programs, statistics: &mut Statistics) {
-    let mut dice = Dice::of(seed);
-    let world = World::random(&mut dice);
-    let mut play = Play::new(world, programs);
+    let mut rng = Rng::from_seed(seed);
+    let world = World::random(&mut rng);
+    let mut play = Simulation::new(world, programs);
     let mut done = 0;
-    let played = scenes(&mut dice, &mut play, packets, &mut done, statistics).and_then(|()| play.end());
+    let played = run_flows(&mut rng, &mut play, packets, &mut done, statistics).and_then(|()| play.end());
     if let Err(why) = played {
-        let (story, domains) = (play.story.join("\n"), &mut play.world.domains);
+        let (log, domains) = (play.log.join("\n"), &mut play.world.domains);
         domains.iter_mut().for_each(|domain| domain.conditions.clear());
-        panic!("seed {seed}, packet {done}: {why}\nthis flow:\n{story}\nthe domains:\n{domains:#?}");
+        panic!("seed {seed}, packet {done}: {why}\nthis flow:\n{log}\nthe domains:\n{domains:#?}");
     }
 }
 
 /// Runs random flows, interleaved with changes and time jumps.
-fn scenes(
-    dice: &mut Dice,
-    play: &mut Play<'_>,
+fn run_flows(
+    rng: &mut Rng,
+    play: &mut Simulation<'_>,
     packets: usize,
     done: &mut usize,
     statistics: &mut Statistics,
 ) -> Result<(), String> {
     while *done < packets {
-        let flow = flow::random(dice, &play.world);
+        let flow = flow::random(rng, &play.world);
         // Log only the current flow. A failure message also prints the domains.
-        play.story.clear();
-        let mut flow: VecDeque<Sent> = flow.into_iter().filter(|sent| play.takes(sent)).collect();
-        let step = if dice.percent(5) { Duration::ZERO } else { STEP };
+        play.log.clear();
+        let mut flow: VecDeque<TestPacket> = flow.into_iter().filter(|sent| play.accepts(sent)).collect();
+        let step = if rng.percent(5) { Duration::ZERO } else { STEP };
         while let Some(mut sent) = flow.pop_front().filter(|_| *done < packets) {
-            if dice.percent(3) {
-                play.change(|world| world.change(dice))?;
+            if rng.percent(3) {
+                play.change(|world| world.change(rng))?;
             }
-            let ends = sent.odd.is_empty() && sent.again == 0;
-            if dice.percent(if ends { 6 } else { 2 }) {
-                play.jump(Duration::from_secs(*dice.pick(&JUMPS)));
+            let ends = sent.mutation.is_empty() && sent.repeats == 0;
+            if rng.percent(if ends { 6 } else { 2 }) {
+                play.jump(Duration::from_secs(*rng.pick(&JUMPS)));
             }
             play.wait(step);
             let became = play.send(&sent)?;
             statistics.count(&became);
             *done += 1;
-            if let Some(beside) = beside(dice, &sent) {
+            if let Some(beside) = extra_packet(rng, &sent) {
                 statistics.count(&play.send(&beside)?);
                 *done += 1;
             }
             let goes_on = matches!(became.verdict, Verdict::Deliver { .. } | Verdict::Encapsulate { .. });
-            let told = matches!(became.verdict, Verdict::Drop { error: Some(_), .. });
+            let sends_error = matches!(became.verdict, Verdict::Drop { error: Some(_), .. });
             if became.refused {
                 // Function drops are not cached. Limit the repeats, so that most packets take the fast path.
-                sent.again = sent.again.min(1);
+                sent.repeats = sent.repeats.min(1);
             }
-            if sent.again > 0 && (goes_on || told && step.is_zero()) {
-                sent.again -= 1;
+            if sent.repeats > 0 && (goes_on || sends_error && step.is_zero()) {
+                sent.repeats -= 1;
                 flow.push_front(sent);
             }
         }
@@ -252,18 +257,18 @@ fn scenes(
 
 /// Occasionally repeats a workload's frame, either with its slow-path token bucket empty, or as if the host had sent
 /// the frame out of the workload's interface.
-fn beside(dice: &mut Dice, sent: &Sent) -> Option<Sent> {
+fn extra_packet(rng: &mut Rng, sent: &TestPacket) -> Option<TestPacket> {
     let Entrance::Port(domain, endpoint) = sent.entrance else {
         return None;
     };
-    let entrance = match dice.below(250) {
+    let entrance = match rng.below(250) {
         0..2 => Entrance::Exhausted(domain, endpoint),
-        2..5 => Entrance::Stack(domain, endpoint, dice.percent(40)),
+        2..5 => Entrance::Stack(domain, endpoint, rng.percent(40)),
         _ => return None,
     };
-    Some(Sent {
+    Some(TestPacket {
         entrance,
-        again: 0,
+        repeats: 0,
         ..sent.clone()
     })
 }

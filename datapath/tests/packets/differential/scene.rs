@@ -6,12 +6,12 @@ use overlay::model::Verdict;
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 
 use super::change::Changed;
-use super::draft::{Draft, Piece, Upper};
-use super::flow::Sent;
+use super::draft::{Draft, Fragment, Upper};
+use super::flow::TestPacket;
 use super::hosts::{B, C, D, HERE};
 use super::plan::{Endpoint, Net, Plan, addresses};
 use super::programs::Kernel;
-use super::run::{Done, Play, Programs};
+use super::run::{Outcome, Programs, Simulation};
 use super::tunnel::Tunnel;
 use super::world::{Entrance, World};
 
@@ -30,7 +30,7 @@ pub(crate) const STORE: usize = 4;
 pub(crate) const LOST: usize = 5;
 
 /// The tested combinations of inner IP version (true for IPv4) and encapsulation.
-const WAYS: [(bool, Encapsulation); 4] = [
+const VARIANTS: [(bool, Encapsulation); 4] = [
     (true, Encapsulation::Vxlan),
     (false, Encapsulation::Vxlan),
     (true, Encapsulation::Geneve),
@@ -46,7 +46,7 @@ pub(super) fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
         last: 10 + number as u8,
         host: Some(host),
         labels: [number].into(),
-        leads: false,
+        routes_prefixes: false,
         shares: false,
         learned: Default::default(),
         moved: false,
@@ -67,30 +67,30 @@ pub(super) fn plan(number: usize, encapsulation: Encapsulation) -> Plan {
         routes: vec![],
         policies: BTreeMap::new(),
         functions: false,
-        gone: false,
+        removed: false,
     }
 }
 
 /// A running scripted test and the IP version of its packets.
 pub(crate) struct Scene<'a> {
-    pub(crate) play: Play<'a>,
+    pub(crate) play: Simulation<'a>,
     v4: bool,
 }
 
 /// Runs a script once for each IP version and encapsulation.
 pub(crate) fn play(scene: impl Fn(&mut Scene<'_>)) {
     let Some(mut kernel) = Kernel::new(true) else { return };
-    for (v4, encapsulation) in WAYS {
+    for (v4, encapsulation) in VARIANTS {
         let world = World::of((0..3).map(|number| plan(number, encapsulation)).collect());
         let programs: &mut dyn Programs = &mut kernel;
         let mut at = Scene {
-            play: Play::new(world, programs),
+            play: Simulation::new(world, programs),
             v4,
         };
         scene(&mut at);
         at.play.end().unwrap();
     }
-    kernel.leave();
+    kernel.release();
 }
 
 impl Scene<'_> {
@@ -100,16 +100,23 @@ impl Scene<'_> {
     }
 
     /// Builds a packet between two endpoints of a domain, with their current addresses and hosts.
-    pub(crate) fn between(&self, domain: usize, from: usize, to: usize, upper: Upper) -> Sent {
-        self.piece(domain, from, to, upper, None)
+    pub(crate) fn between(&self, domain: usize, from: usize, to: usize, upper: Upper) -> TestPacket {
+        self.fragment(domain, from, to, upper, None)
     }
 
-    pub(crate) fn piece(&self, domain: usize, from: usize, to: usize, upper: Upper, fragment: Option<Piece>) -> Sent {
+    pub(crate) fn fragment(
+        &self,
+        domain: usize,
+        from: usize,
+        to: usize,
+        upper: Upper,
+        fragment: Option<Fragment>,
+    ) -> TestPacket {
         self.for_mac(domain, from, (to, to), upper, fragment)
     }
 
     /// Builds a packet to the IP address of `to` and the MAC address of `gets`, which is in the sender's network.
-    pub(crate) fn astray(&self, domain: usize, from: usize, to: usize, gets: usize, upper: Upper) -> Sent {
+    pub(crate) fn misaddressed(&self, domain: usize, from: usize, to: usize, gets: usize, upper: Upper) -> TestPacket {
         self.for_mac(domain, from, (to, gets), upper, None)
     }
 
@@ -119,8 +126,8 @@ impl Scene<'_> {
         from: usize,
         (to, gets): (usize, usize),
         upper: Upper,
-        fragment: Option<Piece>,
-    ) -> Sent {
+        fragment: Option<Fragment>,
+    ) -> TestPacket {
         let world = &self.play.world;
         let plan = &world.plans[domain];
         let [sender, to, receiver] = [from, to, gets].map(|number| &plan.endpoints[number]);
@@ -154,21 +161,21 @@ impl Scene<'_> {
             let (ours, theirs) = world.tunnel(sender.host.unwrap());
             let vni = plan.networks[receiver.network].vni;
             let tunnel = Tunnel::between(theirs, ours, plan.encapsulation, vni);
-            (Entrance::Underlay, tunnel.around(&frame.bytes()))
+            (Entrance::Underlay, tunnel.encapsulate(&frame.bytes()))
         };
-        Sent {
+        TestPacket {
             entrance,
             packet,
-            odd: "",
-            again: 0,
+            mutation: "",
+            repeats: 0,
         }
     }
 
     /// Sends a packet and asserts its outcome: a verdict name or a drop reason. Returns whether it took the fast path.
-    pub(crate) fn send(&mut self, sent: &Sent, expected: &str) -> bool {
-        let Done { verdict, fast, .. } = self.play.send(sent).unwrap_or_else(|why| {
-            let story = self.play.story.join("\n");
-            panic!("{why}\n{story}")
+    pub(crate) fn send(&mut self, sent: &TestPacket, expected: &str) -> bool {
+        let Outcome { verdict, fast, .. } = self.play.send(sent).unwrap_or_else(|why| {
+            let log = self.play.log.join("\n");
+            panic!("{why}\n{log}")
         });
         let name = match &verdict {
             Verdict::Pass => "pass",
@@ -178,19 +185,19 @@ impl Scene<'_> {
             Verdict::Reply(_) => "reply",
             Verdict::Drop { reason, .. } => reason.name(),
         };
-        assert_eq!(name, expected, "{}", self.play.story.join("\n"));
+        assert_eq!(name, expected, "{}", self.play.log.join("\n"));
         fast
     }
 
     /// Sends a packet twice and asserts that the second takes the fast path.
-    pub(crate) fn warm(&mut self, sent: &Sent, expected: &str) {
+    pub(crate) fn warm(&mut self, sent: &TestPacket, expected: &str) {
         self.send(sent, expected);
         let fast = self.send(sent, expected);
-        assert!(fast, "the flow was not cached:\n{}", self.play.story.join("\n"));
+        assert!(fast, "the flow was not cached:\n{}", self.play.log.join("\n"));
     }
 
     /// Opens a TCP connection and caches both directions. Returns an ACK from each end.
-    pub(crate) fn connect(&mut self, domain: usize, from: usize, to: usize) -> [Sent; 2] {
+    pub(crate) fn connect(&mut self, domain: usize, from: usize, to: usize) -> [TestPacket; 2] {
         let there = |flags| tcp((40_000, 80), flags);
         let back = |flags| tcp((80, 40_000), flags);
         let syn = self.between(domain, from, to, there(SYN));
@@ -199,7 +206,7 @@ impl Scene<'_> {
             self.between(domain, from, to, there(ACK)),
             self.between(domain, to, from, back(ACK)),
         ];
-        let ways = [self.way(domain, to), self.way(domain, from)];
+        let ways = [self.expected_verdict(domain, to), self.expected_verdict(domain, from)];
         self.send(&syn, ways[0]);
         self.send(&both, ways[1]);
         for (packet, way) in packets.iter().zip(ways) {
@@ -209,7 +216,7 @@ impl Scene<'_> {
     }
 
     /// The expected verdict for a packet to an endpoint.
-    pub(crate) fn way(&self, domain: usize, to: usize) -> &'static str {
+    pub(crate) fn expected_verdict(&self, domain: usize, to: usize) -> &'static str {
         match self.play.world.plans[domain].endpoints[to].host {
             Some(HERE) => "deliver",
             _ => "encapsulate",
@@ -218,11 +225,17 @@ impl Scene<'_> {
 
     /// Changes the network configuration and reapplies the given domains.
     pub(crate) fn change(&mut self, what: &str, domains: &[usize], change: impl FnOnce(&mut World)) {
-        self.become_of(what, domains, false, change);
+        self.change_and_release(what, domains, false, change);
     }
 
     /// Like `change`. With `release`, also releases the local IDs of removed objects.
-    pub(crate) fn become_of(&mut self, what: &str, domains: &[usize], release: bool, change: impl FnOnce(&mut World)) {
+    pub(crate) fn change_and_release(
+        &mut self,
+        what: &str,
+        domains: &[usize],
+        release: bool,
+        change: impl FnOnce(&mut World),
+    ) {
         let changed = Changed {
             what: what.to_owned(),
             domains: domains.to_vec(),
@@ -237,7 +250,7 @@ impl Scene<'_> {
     }
 
     /// Builds an ICMP error from one endpoint to another, quoting a packet that the latter sent.
-    pub(crate) fn error(&self, domain: usize, from: usize, to: usize, about: &Sent) -> Sent {
+    pub(crate) fn error(&self, domain: usize, from: usize, to: usize, about: &TestPacket) -> TestPacket {
         let body = about.packet[14..].iter().copied().take(64).collect();
         let upper = Upper::Icmp {
             kind: if self.v4 { 3 } else { 1 },

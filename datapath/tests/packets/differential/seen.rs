@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use datapath::Rehearsal;
+use datapath::MapWriter;
 use datapath_common::{Address, FLOW_ENCAPSULATE, Peer, Reason, Trace};
 use etherparse::checksum::Sum16BitWords;
 use etherparse::{
@@ -15,20 +15,20 @@ use overlay::object::domain::Encapsulation;
 
 use crate::book::LOOPBACK;
 
-use super::flow::Sent;
+use super::flow::TestPacket;
 use super::functions::REFUSED;
 use super::hosts::{GENEVE, VXLAN};
 use super::programs::{address, interface, peer};
 use super::world::{Entrance, World};
 
 /// The minimum Ethernet frame size. Shorter frames may be padded to it.
-const SHORTEST: usize = 60;
+const MIN_FRAME: usize = 60;
 /// The maximum IP packet size of an ICMP error (RFC 1812 section 4.3.2.3) and an ICMPv6 error (RFC 4443 section 2.4).
 const ERROR_MAX: [usize; 2] = [576, 1280];
 
 /// The observed result of running a packet.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Observed {
     pub(crate) returned: u32,
     pub(crate) passed: bool,
     pub(crate) dropped: bool,
@@ -48,12 +48,12 @@ pub(crate) struct Copies {
 
 /// The context of a comparison: the network configuration, and the local IDs that the maps use for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct Setting<'a> {
     pub(crate) world: &'a World,
-    pub(crate) maps: &'a Rehearsal,
+    pub(crate) maps: &'a MapWriter,
 }
 
-impl Place<'_> {
+impl Setting<'_> {
     /// Whether an endpoint's interface is a programmed port.
     fn is_port(&self, domain: usize, endpoint: usize) -> bool {
         let name = self.world.plans[domain].endpoints[endpoint].name();
@@ -62,14 +62,14 @@ impl Place<'_> {
 
     /// The local IDs of a domain and one of its endpoints.
     fn numbers(&self, domain: &DomainName, endpoint: &EndpointName) -> Option<(u32, u32)> {
-        let domain_number = self.maps.number(domain, None)?;
-        Some((domain_number, self.maps.number(domain, Some(endpoint))?))
+        let domain_number = self.maps.local_id(domain, None)?;
+        Some((domain_number, self.maps.local_id(domain, Some(endpoint))?))
     }
 }
 
-impl Seen {
+impl Observed {
     /// Checks the result against the model's verdict. The error describes the mismatch.
-    pub(crate) fn agrees(&self, place: Place<'_>, sent: &Sent, verdict: &Verdict) -> Result<(), String> {
+    pub(crate) fn agrees(&self, place: Setting<'_>, sent: &TestPacket, verdict: &Verdict) -> Result<(), String> {
         let right = match verdict {
             Verdict::Pass => self.passed && self.out == sent.packet,
             Verdict::Deliver {
@@ -86,25 +86,26 @@ impl Seen {
                 ..
             } => {
                 let peer = peer(place.world, *source, *destination);
-                self.sent_on()
+                self.is_forwarded()
                     && self.trace.flags & FLOW_ENCAPSULATE != 0
                     && self.trace.vni == vni.get()
                     && (self.peer, self.trace.egress) == (Some(peer), peer.ifindex)
-                    && self.is_around(&peer, *encapsulation, vni.get(), frame)
+                    && self.is_encapsulated(&peer, *encapsulation, vni.get(), frame)
             }
             Verdict::Flood { .. } => self.flooded(place, sent, verdict),
             Verdict::Reply(frame) => {
-                self.sent_on() && self.goes_back() && self.out.starts_with(frame) && self.is_of(place, sent)
+                self.is_forwarded() && self.goes_back() && self.out.starts_with(frame) && self.names_sender(place, sent)
             }
             Verdict::Drop { reason, error: None } => {
-                self.dropped && self.reason(reason.name()) && self.is_of(place, sent)
+                self.dropped && self.reason(reason.name()) && self.names_sender(place, sent)
             }
             Verdict::Drop {
                 reason,
                 error: Some(error),
             } => {
-                let told = !self.passed && !self.dropped && self.reason(reason.name()) && self.is_of(place, sent);
-                told && self.goes_back() && tells(error, &self.out, &sent.packet)
+                let reported =
+                    !self.passed && !self.dropped && self.reason(reason.name()) && self.names_sender(place, sent);
+                reported && self.goes_back() && icmp_error_matches(error, &self.out, &sent.packet)
             }
         };
         if right { Ok(()) } else { Err(self.describe(verdict)) }
@@ -119,15 +120,15 @@ impl Seen {
     }
 
     /// Like `agrees`, for a packet that a function must drop.
-    pub(crate) fn is_refused(&self, place: Place<'_>, sent: &Sent, verdict: &Verdict) -> Result<(), String> {
-        if self.dropped && self.reason(REFUSED) && self.is_of(place, sent) {
+    pub(crate) fn is_refused(&self, place: Setting<'_>, sent: &TestPacket, verdict: &Verdict) -> Result<(), String> {
+        if self.dropped && self.reason(REFUSED) && self.names_sender(place, sent) {
             Ok(())
         } else {
             Err(format!("a function should drop the packet; {}", self.describe(verdict)))
         }
     }
 
-    fn sent_on(&self) -> bool {
+    fn is_forwarded(&self) -> bool {
         !self.passed && !self.dropped && self.trace.reason == 0
     }
 
@@ -141,7 +142,7 @@ impl Seen {
     }
 
     /// Whether the trace names the sender's domain and endpoint. For tunnel packets, the counters check this instead.
-    fn is_of(&self, place: Place<'_>, sent: &Sent) -> bool {
+    fn names_sender(&self, place: Setting<'_>, sent: &TestPacket) -> bool {
         let named = (self.trace.domain, self.trace.endpoint);
         match sent.entrance {
             _ if self.reason("unknown_port") => named == (0, 0),
@@ -156,16 +157,16 @@ impl Seen {
         }
     }
 
-    fn delivered(&self, place: Place<'_>, domain: &DomainName, endpoint: &EndpointName, frame: &[u8]) -> bool {
+    fn delivered(&self, place: Setting<'_>, domain: &DomainName, endpoint: &EndpointName, frame: &[u8]) -> bool {
         let trace = &self.trace;
-        self.sent_on()
+        self.is_forwarded()
             && trace.flags & FLOW_ENCAPSULATE == 0
             && place.numbers(domain, endpoint) == Some((trace.domain, trace.endpoint))
             && (interface(place.world, domain, endpoint), trace.peer) == (Some(trace.egress), 0)
             && same(frame, &self.out)
     }
 
-    fn flooded(&self, place: Place<'_>, sent: &Sent, verdict: &Verdict) -> bool {
+    fn flooded(&self, place: Setting<'_>, sent: &TestPacket, verdict: &Verdict) -> bool {
         let Verdict::Flood {
             vni,
             domain,
@@ -179,7 +180,7 @@ impl Seen {
         };
         let numbers = endpoints
             .iter()
-            .map(|endpoint| place.maps.number(domain, Some(endpoint)));
+            .map(|endpoint| place.maps.local_id(domain, Some(endpoint)));
         let copies = Copies {
             endpoints: numbers.map(Option::unwrap_or_default).collect(),
             hosts: hosts.values().map(|(_, remote)| address(*remote)).collect(),
@@ -191,20 +192,20 @@ impl Seen {
             let mut peers = hosts
                 .values()
                 .map(|(source, remote)| peer(place.world, *source, *remote));
-            peers.any(|peer| self.is_around(&peer, *encapsulation, vni.get(), frame))
+            peers.any(|peer| self.is_encapsulated(&peer, *encapsulation, vni.get(), frame))
         };
-        self.dropped && self.trace.reason == 0 && self.is_of(place, sent) && self.copies == copies && bytes
+        self.dropped && self.trace.reason == 0 && self.names_sender(place, sent) && self.copies == copies && bytes
     }
 
     /// Whether the output is exactly `frame` encapsulated for this peer. The entropy fields are exempt: the flow label
     /// is ignored, and the source port only has to be in range.
-    fn is_around(&self, peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> bool {
+    fn is_encapsulated(&self, peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> bool {
         let out = &self.out;
-        let udp = 14 + if pretends(&peer.remote) { 20 } else { 40 };
+        let udp = 14 + if is_ipv4_mapped(&peer.remote) { 20 } else { 40 };
         let Some(inner) = out.get(udp + 16..).filter(|inner| same(frame, inner)) else {
             return false;
         };
-        let mut expected = around(peer, encapsulation, vni, inner);
+        let mut expected = encapsulate(peer, encapsulation, vni, inner);
         if udp == 54 {
             expected[15] = expected[15] & 0xf0 | out[15] & 0x0f;
             expected[16..18].copy_from_slice(&out[16..18]);
@@ -215,12 +216,12 @@ impl Seen {
     }
 }
 
-fn pretends(address: &Address) -> bool {
+fn is_ipv4_mapped(address: &Address) -> bool {
     address.starts_with(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff])
 }
 
 /// Builds the expected encapsulation of a frame.
-fn around(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> Vec<u8> {
+fn encapsulate(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> Vec<u8> {
     let class = match frame[12..14] {
         [0x08, 0] => frame[15],
         [0x86, 0xdd] => frame[15] >> 4,
@@ -238,7 +239,7 @@ fn around(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> 
         length,
         checksum: 0,
     };
-    let (kind, ip) = if pretends(&peer.remote) {
+    let (kind, ip) = if is_ipv4_mapped(&peer.remote) {
         let [local, remote] = [&peer.local, &peer.remote].map(|end| end[12..].try_into().unwrap());
         let mut ip = Ipv4Header::new(length, 64, IpNumber::UDP, local, remote).unwrap();
         ip.ecn = IpEcn::try_new(class & 3).unwrap();
@@ -268,11 +269,11 @@ fn around(peer: &Peer, encapsulation: Encapsulation, vni: u32, frame: &[u8]) -> 
 fn same(frame: &[u8], out: &[u8]) -> bool {
     let padding = out.strip_prefix(frame);
     padding
-        .is_some_and(|padding| padding.is_empty() || (out.len() == SHORTEST && padding.iter().all(|byte| *byte == 0)))
+        .is_some_and(|padding| padding.is_empty() || (out.len() == MIN_FRAME && padding.iter().all(|byte| *byte == 0)))
 }
 
 /// Whether an ICMP error matches the expected one, apart from the length of the quote.
-fn tells(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
+fn icmp_error_matches(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
     let v4 = expected[12..14] == [0x08, 0];
     let (header, most) = if v4 { (20, ERROR_MAX[0]) } else { (40, ERROR_MAX[1]) };
     let quote = 14 + header + 8;
@@ -290,11 +291,11 @@ fn tells(expected: &[u8], out: &[u8], about: &[u8]) -> bool {
         frame
     };
     let quoted = &out[quote..];
-    about[14..].starts_with(quoted) && blank(expected) == blank(out) && checked(out, v4)
+    about[14..].starts_with(quoted) && blank(expected) == blank(out) && has_valid_checksums(out, v4)
 }
 
 /// Whether an ICMP packet's lengths and checksums are valid.
-fn checked(frame: &[u8], v4: bool) -> bool {
+fn has_valid_checksums(frame: &[u8], v4: bool) -> bool {
     let packet = &frame[14..];
     if v4 {
         let header = Ipv4HeaderSlice::from_slice(packet).unwrap().to_header();

@@ -6,7 +6,7 @@ use std::fmt;
 use overlay::model::{Reason, Verdict};
 
 use super::functions::REFUSED;
-use super::run::Done;
+use super::run::Outcome;
 
 /// Counts of verdicts and drop reasons.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +31,7 @@ const VERDICTS: [&str; 8] = [
 ];
 
 impl Statistics {
-    pub(crate) fn count(&mut self, done: &Done) {
+    pub(crate) fn count(&mut self, done: &Outcome) {
         self.packets += 1;
         self.fast += usize::from(done.fast);
         let name = match &done.verdict {

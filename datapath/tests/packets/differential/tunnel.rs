@@ -8,7 +8,7 @@ use overlay::object::domain::Encapsulation;
 use super::hosts::VXLAN;
 
 /// Recomputes a packet's IPv4 header checksum.
-pub(crate) fn resum(packet: &mut [u8]) {
+pub(crate) fn fix_ipv4_checksum(packet: &mut [u8]) {
     let header = Ipv4HeaderSlice::from_slice(&packet[14..]).unwrap().to_header();
     packet[24..26].copy_from_slice(&header.calc_header_checksum().to_be_bytes());
 }
@@ -53,7 +53,7 @@ impl Tunnel {
         14 + if self.source.is_ipv4() { 20 } else { 40 } + 8
     }
 
-    pub(crate) fn around(&self, frame: &[u8]) -> Vec<u8> {
+    pub(crate) fn encapsulate(&self, frame: &[u8]) -> Vec<u8> {
         let [_, a, b, c] = self.vni.to_be_bytes();
         let [high, low] = self.protocol.to_be_bytes();
         let first = if self.is_geneve() {
@@ -72,7 +72,7 @@ impl Tunnel {
         builder.udp(50_000, self.port).write(&mut packet, &payload).unwrap();
         if self.source.is_ipv4() {
             packet[15] = self.class;
-            resum(&mut packet);
+            fix_ipv4_checksum(&mut packet);
         } else {
             packet[14] = 0x60 | self.class >> 4;
             packet[15] = packet[15] & 0x0f | self.class << 4;

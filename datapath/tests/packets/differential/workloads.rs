@@ -6,8 +6,8 @@ use membership::hlc::Stamp;
 use overlay::object::domain::DefaultPolicy;
 use overlay::view::workload::Announcement;
 
-use super::draft::Piece;
-use super::flow::Sent;
+use super::draft::Fragment;
+use super::flow::TestPacket;
 use super::hosts::{B, HERE};
 use super::plan::{SHARED, VIRTUAL_MAC, addresses};
 use super::rules;
@@ -35,7 +35,7 @@ fn announce(at: &mut Scene<'_>, endpoint: usize, mac: Option<u8>, millis: u64) {
 }
 
 /// Builds a datagram in which the endpoint `who` uses other last octets for its MAC and IP address.
-fn disguised(at: &mut Scene<'_>, (from, to): (usize, usize), who: usize, mac: Option<u8>, last: u8) -> Sent {
+fn disguised(at: &mut Scene<'_>, (from, to): (usize, usize), who: usize, mac: Option<u8>, last: u8) -> TestPacket {
     let endpoint = &mut at.play.world.plans[0].endpoints[who];
     let real = endpoint.clone();
     (endpoint.mac, endpoint.last) = (mac.unwrap_or(real.mac), last);
@@ -144,13 +144,13 @@ fn early_fragment_passes_only_between_ends_that_may_connect() {
             (FAR, WEB, 64, "fragment_state"),
         ];
         for (from, to, offset, expected) in cases {
-            let piece = Piece {
+            let piece = Fragment {
                 number: 7,
                 offset,
                 more: false,
                 options: false,
             };
-            at.send(&at.piece(0, from, to, udp(0, 0), Some(piece)), expected);
+            at.send(&at.fragment(0, from, to, udp(0, 0), Some(piece)), expected);
         }
         at.send(&at.between(0, API, WEB, udp(0, 0)), "policy");
     });

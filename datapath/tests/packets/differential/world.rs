@@ -9,9 +9,9 @@ use overlay::forwarding::Forwarding;
 use overlay::model::{Host, Ingress, Model};
 
 use super::change::{self, Changed};
-use super::dice::Dice;
 use super::hosts::{self, HERE, node, tunnel_ends};
 use super::plan::{Endpoint, Plan};
+use super::rng::Rng;
 
 /// The configuration under test.
 #[derive(Debug, Clone)]
@@ -49,11 +49,11 @@ pub(crate) struct End {
 }
 
 impl World {
-    pub(crate) fn random(dice: &mut Dice) -> Self {
-        let plans = (0..dice.between(1, 3)).map(|number| Plan::random(dice, number));
+    pub(crate) fn random(rng: &mut Rng) -> Self {
+        let plans = (0..rng.between(1, 3)).map(|number| Plan::random(rng, number));
         let plans = plans.collect();
         Self {
-            strict: dice.percent(50),
+            strict: rng.percent(50),
             ..Self::of(plans)
         }
     }
@@ -84,17 +84,17 @@ impl World {
     }
 
     /// Makes a random change and recompiles the affected domains.
-    pub(crate) fn change(&mut self, dice: &mut Dice) -> Changed {
-        let changed = change::one(dice, self);
+    pub(crate) fn change(&mut self, rng: &mut Rng) -> Changed {
+        let changed = change::one(rng, self);
         self.compile(&changed.domains);
         changed
     }
 
     /// The forwarding state of a domain without attached endpoints.
-    pub(crate) fn nothing(number: usize) -> Forwarding {
+    pub(crate) fn empty_domain(number: usize) -> Forwarding {
         let plan = Plan {
-            gone: true,
-            ..Plan::random(&mut Dice::of(0), number)
+            removed: true,
+            ..Plan::random(&mut Rng::from_seed(0), number)
         };
         plan.forwarding(&hosts::all())
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use aya::maps::MapData;
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use datapath::{Config, Interface, Rehearsal};
+use datapath::{Config, Interface, MapWriter};
 use datapath_common::gateway::{HOST_ROUTE_NODE, HostRoute, Uplink};
 use datapath_common::nat::{Choice, Translation};
 use datapath_common::{Connection, ConnectionKey, FLOW_ENCAPSULATE, Peer, Port, Reason, RouteKey, Settings};
@@ -13,11 +13,11 @@ use overlay::model::nat::{Dropped, Flow, Party, Ports};
 
 use super::domains::domain;
 use super::packets::{Shape, build};
-use crate::bench::{Bench, Context, peer_b4};
 use crate::book::{self, LOOPBACK};
 use crate::differential::hosts::{B, GENEVE, HERE, VXLAN, node, tunnel_ends, vtep};
 use crate::differential::plan::{Endpoint, Plan};
 use crate::differential::programs::address;
+use crate::harness::{Context, Harness, peer_b4};
 
 const HOSTS: [u8; 2] = [HERE, B];
 const FIRST_HOST_PORT: u16 = 65_500;
@@ -25,7 +25,7 @@ const FIRST_IFINDEX: usize = 1000;
 pub(super) const NEXT_HOP: [u8; 6] = [2, 0xee, 9, 9, 9, 9];
 
 pub(super) struct Cluster {
-    hosts: Vec<(Bench, Rehearsal)>,
+    hosts: Vec<(Harness, MapWriter)>,
     pub(super) domains: Vec<(Plan, Forwarding)>,
     /// Runs that used the flow cache.
     pub(super) cached: usize,
@@ -51,7 +51,7 @@ impl Cluster {
     /// Installs the domains and forgets all connections.
     pub(super) fn reset(&mut self, mode: &str, underlay_v4: bool) {
         let domains = [0, 1].map(|number| domain(number, mode, underlay_v4));
-        for (host, (bench, maps)) in HOSTS.into_iter().zip(&mut self.hosts) {
+        for (host, (harness, maps)) in HOSTS.into_iter().zip(&mut self.hosts) {
             for (plan, view) in &domains {
                 let interfaces = plan.endpoints.iter().map(|it| {
                     (
@@ -73,13 +73,13 @@ impl Cluster {
                     .unwrap();
             }
             for map in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
-                bench.empty::<ConnectionKey, Connection>(map);
+                harness.clear_map::<ConnectionKey, Connection>(map);
             }
             for map in ["TRANSLATIONS", "NAT_HALF_OPEN"] {
-                bench.empty::<ConnectionKey, Translation>(map);
+                harness.clear_map::<ConnectionKey, Translation>(map);
             }
-            bench.empty::<ConnectionKey, Choice>("CHOICES");
-            bench.forget_flows();
+            harness.clear_map::<ConnectionKey, Choice>("CHOICES");
+            harness.clear_flows();
         }
         self.domains = domains
             .map(|(plan, view)| (plan, overlay::compile(&view, node(HERE))))
@@ -97,8 +97,8 @@ impl Cluster {
             .next()
             .unwrap()
             .failover_group();
-        for ((bench, _), ifindex) in self.hosts.iter_mut().zip([LOOPBACK, 0]) {
-            bench.put(
+        for ((harness, _), ifindex) in self.hosts.iter_mut().zip([LOOPBACK, 0]) {
+            harness.put(
                 "UPLINKS",
                 id,
                 Uplink {
@@ -118,10 +118,10 @@ impl Cluster {
 
     /// Empties the maps whose entries a flood of new connections could evict.
     pub(super) fn evict(&mut self) {
-        for (bench, _) in &mut self.hosts {
-            bench.empty::<ConnectionKey, Translation>("NAT_HALF_OPEN");
-            bench.empty::<ConnectionKey, Choice>("CHOICES");
-            bench.forget_flows();
+        for (harness, _) in &mut self.hosts {
+            harness.clear_map::<ConnectionKey, Translation>("NAT_HALF_OPEN");
+            harness.clear_map::<ConnectionKey, Choice>("CHOICES");
+            harness.clear_flows();
         }
     }
 
@@ -150,9 +150,9 @@ impl Cluster {
                 "from_endpoint",
                 [plan.router_mac(), endpoint.mac().octets()],
             );
-            let (ifindex, (bench, _)) = (ifindex(plan, endpoint), &mut self.hosts[host]);
-            let port: Port = bench.value("PORTS", &ifindex).unwrap();
-            bench.put("PORTS", LOOPBACK, port);
+            let (ifindex, (harness, _)) = (ifindex(plan, endpoint), &mut self.hosts[host]);
+            let port: Port = harness.value("PORTS", &ifindex).unwrap();
+            harness.put("PORTS", LOOPBACK, port);
         }
         let ether_type = if sent.source.is_ipv4() { [0x08, 0] } else { [0x86, 0xdd] };
         let (mut frame, mut hairpinned) = (
@@ -160,10 +160,10 @@ impl Cluster {
             false,
         );
         for _ in 0..4 {
-            let (bench, _) = &self.hosts[host];
-            bench.forget_trace();
-            frame = bench.run(hook, &frame, Context::default()).unwrap().1;
-            let trace = bench.trace();
+            let (harness, _) = &self.hosts[host];
+            harness.clear_trace();
+            frame = harness.run(hook, &frame, Context::default()).unwrap().1;
+            let trace = harness.trace();
             self.cached += trace.fast as usize;
             match (Reason::from_number(trace.reason), trace.flags & FLOW_ENCAPSULATE != 0) {
                 (Some(reason), _) => return Err(reason.name()),
@@ -202,19 +202,19 @@ fn ifindex(plan: &Plan, endpoint: &Endpoint) -> u32 {
     (FIRST_IFINDEX + 100 * plan.number + usize::from(endpoint.number)) as u32
 }
 
-fn host(number: u8) -> Option<(Bench, Rehearsal)> {
-    let (mut bench, own, [ipv4, ipv6]) = (
-        Bench::small()?,
+fn host(number: u8) -> Option<(Harness, MapWriter)> {
+    let (mut harness, own, [ipv4, ipv6]) = (
+        Harness::small()?,
         vtep(number, true, true),
         tunnel_ends(number).map(address),
     );
-    bench.settings(Settings {
+    harness.settings(Settings {
         ipv4,
         ipv6,
-        kernel: bench.kernel(),
+        kernel: harness.kernel_flags(),
         ..book::settings()
     });
-    let mut routes = LpmTrie::<&mut MapData, RouteKey, HostRoute>::try_from(bench.map("HOST_ROUTES")).unwrap();
+    let mut routes = LpmTrie::<&mut MapData, RouteKey, HostRoute>::try_from(harness.map("HOST_ROUTES")).unwrap();
     let key = |ip: IpAddr, bits: u32| {
         Key::new(
             64 + bits,
@@ -259,6 +259,6 @@ fn host(number: u8) -> Option<(Bench, Rehearsal)> {
         strict_vxlan: false,
         connections: datapath::CONNECTIONS_MAX,
     };
-    let maps = Rehearsal::on(bench.loaded(), &config).unwrap();
-    Some((bench, maps))
+    let maps = MapWriter::open(harness.loaded(), &config).unwrap();
+    Some((harness, maps))
 }

@@ -13,9 +13,9 @@ use overlay::model::nat::{Connections, Flow, outcomes};
 use self::cluster::Cluster;
 use self::domains::{DENIED, EMPTY, FLOATING, INTERNAL, SERVICE, SNAT, external};
 use self::packets::{Shape, build, parse};
-use super::dice::Dice;
 use super::hosts::{B, tunnel_ends};
 use super::plan::addresses;
+use super::rng::Rng;
 
 struct Run<'a> {
     cluster: &'a mut Cluster,
@@ -27,7 +27,7 @@ struct Run<'a> {
 #[test]
 fn programs_translate_like_the_model() {
     let Some(mut cluster) = Cluster::load() else { return };
-    let (mut dice, mut drops) = (Dice::of(super::seed().into_inner()), BTreeSet::new());
+    let (mut rng, mut drops) = (Rng::from_seed(super::seed().into_inner()), BTreeSet::new());
     for (mode, underlay_v4) in ["host", "nat", "routed"]
         .into_iter()
         .flat_map(|mode| [(mode, true), (mode, false)])
@@ -40,8 +40,8 @@ fn programs_translate_like_the_model() {
             drops: &mut drops,
         };
         for _ in 0..super::packets().min(super::PACKETS) / 150 {
-            let domain = dice.below(2);
-            run.open(domain, &random(&mut dice, run.cluster, domain, mode));
+            let domain = rng.below(2);
+            run.open(domain, &random(&mut rng, run.cluster, domain, mode));
         }
         for port in 0..40 {
             run.open(0, &outbound(run.cluster, 50_000 + port));
@@ -153,16 +153,16 @@ fn outbound(cluster: &Cluster, port: u16) -> Flow {
     }
 }
 
-fn random(dice: &mut Dice, cluster: &Cluster, domain: usize, mode: &str) -> Flow {
-    let (plan, family) = (&cluster.domains[domain].0, dice.below(2));
+fn random(rng: &mut Rng, cluster: &Cluster, domain: usize, mode: &str) -> Flow {
+    let (plan, family) = (&cluster.domains[domain].0, rng.below(2));
     let outside: [IpAddr; 2] = ["198.51.100.7", "2001:db8:ff::7"].map(|it| it.parse().unwrap());
-    let (index, inbound) = (dice.below(6), mode != "host" && dice.percent(35));
-    let [own, other] = [index, (index + dice.between(1, 5)) % 6]
+    let (index, inbound) = (rng.below(6), mode != "host" && rng.percent(35));
+    let [own, other] = [index, (index + rng.between(1, 5)) % 6]
         .map(|it| addresses(plan.endpoints[it].network, plan.endpoints[it].last));
     let (service, plain) = (&[80, 80, 8080, 24, EMPTY][..], &[0, 8080, 8080, DENIED, 4789][..]);
     let floating = external(
         domain,
-        FLOATING[usize::from(index == 1 || index != 4 && dice.percent(50))],
+        FLOATING[usize::from(index == 1 || index != 4 && rng.percent(50))],
     );
     let mut targets = vec![(external(domain, SERVICE), service), (floating, plain)];
     match inbound {
@@ -173,27 +173,27 @@ fn random(dice: &mut Dice, cluster: &Cluster, domain: usize, mode: &str) -> Flow
             (addresses(0, INTERNAL), service),
             (tunnel_ends(B), plain),
         ]),
-        true if (mode, domain) == ("routed", 0) => targets.push((addresses(1, 13 + dice.below(3) as u8), plain)),
+        true if (mode, domain) == ("routed", 0) => targets.push((addresses(1, 13 + rng.below(3) as u8), plain)),
         true => targets.push((external(domain, SNAT), service)),
     }
-    let (to, ports) = *dice.pick(&targets);
-    let port = *dice.pick(ports);
+    let (to, ports) = *rng.pick(&targets);
+    let port = *rng.pick(ports);
     Flow {
         party: (!inbound).then(|| (plan.domain(), plan.endpoints[index].name())),
         protocol: if port == 0 {
             [1, 58][family]
         } else {
-            *dice.pick(&[6, 17])
+            *rng.pick(&[6, 17])
         },
         source: (
             if !inbound {
                 own
-            } else if dice.percent(5) {
+            } else if rng.percent(5) {
                 addresses(0, 77)
             } else {
                 outside
             }[family],
-            *dice.pick(&[123, 40_000, 40_001]),
+            *rng.pick(&[123, 40_000, 40_001]),
         )
             .into(),
         destination: (to[family], port).into(),

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
-use datapath::{Tested, Tester};
+use datapath::{TestOutcome, Tester};
 use overlay::function::{Config, Package, Settings};
 use overlay::object::chain::FunctionName;
 use pcap_file::DataLink;
@@ -61,7 +61,7 @@ pub(super) fn run(file: &Path, capture: &Path, config: &str) -> Result<Replay, P
         Err(error) => Row {
             verdict: "skipped",
             error: Some(format!("cannot run this frame of {} bytes: {error}", frame.len())),
-            ..row(number, Tested::default())
+            ..row(number, TestOutcome::default())
         },
     });
     Ok(Replay {
@@ -111,7 +111,7 @@ fn frames(path: &Path) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     Ok(frames)
 }
 
-fn row(number: usize, tested: Tested) -> Row {
+fn row(number: usize, tested: TestOutcome) -> Row {
     let flow = tested.tuple.map_or_else(
         || "-".into(),
         |(protocol, source, destination)| {

@@ -12,12 +12,12 @@ use crate::error::Error;
 
 /// The metadata and the program ID of each slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Placed {
+pub(crate) struct SlotContents {
     functions: BTreeMap<u32, Function>,
     programs: BTreeMap<u32, u32>,
 }
 
-impl Placed {
+impl SlotContents {
     fn read(maps: &Maps) -> Result<Self, Error> {
         let mut functions = maps.functions.read()?;
         // The programs increment this counter, so ignore it.
@@ -31,40 +31,40 @@ impl Placed {
 
 impl Functions {
     /// Records the current content of the slots as the expected one.
-    pub(crate) fn note_functions(&mut self, state: &MapState) -> Result<(), Error> {
-        self.placed = Placed::read(&state.maps)?;
+    pub(crate) fn record_slots(&mut self, state: &MapState) -> Result<(), Error> {
+        self.expected = SlotContents::read(&state.maps)?;
         Ok(())
     }
 
     /// Repairs slots that another process modified, and returns the names of the affected maps. A program that the
     /// kernel has freed cannot be restored: its slot counts as failed until the function is loaded again.
-    pub(crate) fn mend_functions(&mut self, state: &MapState) -> Result<Vec<&'static str>, Error> {
-        let found = Placed::read(&state.maps)?;
+    pub(crate) fn repair(&mut self, state: &MapState) -> Result<Vec<&'static str>, Error> {
+        let found = SlotContents::read(&state.maps)?;
         let mut mended = Vec::new();
-        if found.functions != self.placed.functions {
-            let (wrong, strange) = difference(&found.functions, &self.placed.functions);
+        if found.functions != self.expected.functions {
+            let (wrong, strange) = difference(&found.functions, &self.expected.functions);
             state.maps.functions.put(&wrong).map_err(|stopped| stopped.error)?;
             state.maps.functions.remove(&strange).map_err(|stopped| stopped.error)?;
             mended.push("FUNCTIONS");
         }
-        if found.programs != self.placed.programs {
-            let (wrong, strange) = difference(&found.programs, &self.placed.programs);
+        if found.programs != self.expected.programs {
+            let (wrong, strange) = difference(&found.programs, &self.expected.programs);
             state.maps.chain.remove(&strange).map_err(|stopped| stopped.error)?;
             for (slot, id) in wrong {
-                Self::put_back(state, slot, id);
+                Self::restore_program(state, slot, id);
             }
             mended.push("CHAIN");
         }
         Ok(mended)
     }
 
-    fn put_back(state: &MapState, slot: u32, id: u32) {
-        let put = verifier::program_with(id).and_then(|program| {
-            let put = state.maps.chain.put(&[(slot, program.number())]);
+    fn restore_program(state: &MapState, slot: u32, id: u32) {
+        let put = verifier::program_by_id(id).and_then(|program| {
+            let put = state.maps.chain.put(&[(slot, program.fd())]);
             put.map_err(|stopped| stopped.error)
         });
         if let Err(error) = put {
-            let error = error.words();
+            let error = error.with_causes();
             warn!(
                 slot,
                 error, "a function's program was removed externally: load the function again"

@@ -2,14 +2,14 @@
 
 /// A deterministic random number generator.
 #[derive(Debug, Clone)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
-    pub(crate) fn of(seed: u64) -> Self {
+impl Rng {
+    pub(crate) fn from_seed(seed: u64) -> Self {
         Self(seed)
     }
 
-    pub(crate) fn number(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -19,7 +19,7 @@ impl Dice {
 
     /// A number below `limit`, which must not be 0.
     pub(crate) fn below(&mut self, limit: usize) -> usize {
-        (self.number() % limit as u64) as usize
+        (self.next_u64() % limit as u64) as usize
     }
 
     /// A number in `low..=high`.
@@ -28,7 +28,7 @@ impl Dice {
     }
 
     pub(crate) fn byte(&mut self) -> u8 {
-        self.number() as u8
+        self.next_u64() as u8
     }
 
     /// True with a probability of `percent` in 100.

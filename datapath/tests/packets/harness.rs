@@ -24,12 +24,12 @@ use crate::devices::Devices;
 use crate::fate::Drops;
 
 /// The loaded programs and their maps.
-pub(crate) struct Bench {
+pub(crate) struct Harness {
     /// Always `Some` until drop.
     ebpf: Option<Ebpf>,
     trace: Option<RefCell<TraceMap>>,
     /// The maps have non-default sizes, so other tests cannot reuse them.
-    small: bool,
+    has_custom_sizes: bool,
     /// Real interfaces over which the table-driven tests also send their packets.
     pub(crate) devices: Option<Devices>,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Context {
 }
 
 /// The size of `struct __sk_buff`, followed by the offsets of the fields used here.
-pub(crate) const CONTEXT: usize = 192;
+pub(crate) const SK_BUFF_SIZE: usize = 192;
 pub(crate) const CONTEXT_MARK: usize = 8;
 const CONTEXT_SEGMENT: usize = 176;
 
@@ -105,7 +105,7 @@ fn can_load() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
-pub(crate) fn knows_decap_l3() -> bool {
+pub(crate) fn supports_decap_l3() -> bool {
     let name = nix::sys::utsname::uname().expect("uname cannot fail");
     let release = name.release().to_string_lossy().into_owned();
     let mut numbers = release.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
@@ -153,11 +153,11 @@ fn loaded(sizes: &[(&'static str, u32)]) -> (Ebpf, TraceMap) {
     (ebpf, trace)
 }
 
-impl Drop for Bench {
+impl Drop for Harness {
     fn drop(&mut self) {
         // Detach the interfaces before the programs return to the pool.
         self.devices = None;
-        if self.small || thread::panicking() {
+        if self.has_custom_sizes || thread::panicking() {
             return;
         }
         self.clear();
@@ -182,28 +182,28 @@ impl Drop for Bench {
     }
 }
 
-impl Bench {
+impl Harness {
     /// Empties all maps but counters, settings and programs.
     pub(crate) fn clear(&mut self) {
-        self.empty::<u32, Port>("PORTS");
-        self.empty::<u32, Segment>("SEGMENTS");
-        self.empty::<StationKey, Station>("STATIONS");
-        self.empty::<NeighbourKey, Neighbour>("NEIGHBOURS");
-        self.empty::<u32, Domain>("DOMAINS");
-        self.empty::<MemberKey, Rule>("RULES");
-        self.empty::<MemberKey, Hop>("HOPS");
-        self.empty::<Address, u32>("VTEPS");
-        self.empty::<ConnectionKey, Connection>("CONNECTIONS");
-        self.empty::<ConnectionKey, Connection>("HALF_OPEN");
-        self.empty::<ConnectionKey, Connection>("CROWDED");
-        self.empty::<u32, u64>("ESTABLISHED");
-        self.empty::<MemberKey, FloodTarget>("FLOODS");
-        self.empty::<PuntKey, PuntRule>("PUNT_RULES");
-        self.empty::<FragmentKey, FragmentState>("FRAGMENTS");
-        self.empty::<LimitKey, Bucket>("LIMITS");
-        self.empty_trie::<PrefixKey, Neighbour>("PREFIXES");
-        self.empty_trie::<RouteKey, Route>("ROUTES");
-        self.forget_flows();
+        self.clear_map::<u32, Port>("PORTS");
+        self.clear_map::<u32, Segment>("SEGMENTS");
+        self.clear_map::<StationKey, Station>("STATIONS");
+        self.clear_map::<NeighbourKey, Neighbour>("NEIGHBOURS");
+        self.clear_map::<u32, Domain>("DOMAINS");
+        self.clear_map::<MemberKey, Rule>("RULES");
+        self.clear_map::<MemberKey, Hop>("HOPS");
+        self.clear_map::<Address, u32>("VTEPS");
+        self.clear_map::<ConnectionKey, Connection>("CONNECTIONS");
+        self.clear_map::<ConnectionKey, Connection>("HALF_OPEN");
+        self.clear_map::<ConnectionKey, Connection>("CROWDED");
+        self.clear_map::<u32, u64>("ESTABLISHED");
+        self.clear_map::<MemberKey, FloodTarget>("FLOODS");
+        self.clear_map::<PuntKey, PuntRule>("PUNT_RULES");
+        self.clear_map::<FragmentKey, FragmentState>("FRAGMENTS");
+        self.clear_map::<LimitKey, Bucket>("LIMITS");
+        self.clear_trie::<PrefixKey, Neighbour>("PREFIXES");
+        self.clear_trie::<RouteKey, Route>("ROUTES");
+        self.clear_flows();
         for peer in 0..PEERS_USED {
             self.set_peer(peer, NO_PEER);
         }
@@ -216,43 +216,43 @@ impl Bench {
         }
         let idle = IDLE.lock().expect("lock poisoned").pop();
         let (ebpf, trace) = idle.unwrap_or_else(|| loaded(&[]));
-        let mut bench = Self {
+        let mut harness = Self {
             ebpf: Some(ebpf),
             trace: Some(RefCell::new(trace)),
-            small: false,
+            has_custom_sizes: false,
             devices: None,
         };
-        bench.fill();
-        Some(bench)
+        harness.fill();
+        Some(harness)
     }
 
-    /// Like [`Bench::new`], with the given map sizes.
+    /// Like [`Harness::new`], with the given map sizes.
     pub(crate) fn sized(sizes: &[(&'static str, u32)]) -> Option<Self> {
         if !privileged() {
             return None;
         }
         let (ebpf, trace) = loaded(sizes);
-        let mut bench = Self {
+        let mut harness = Self {
             ebpf: Some(ebpf),
             trace: Some(RefCell::new(trace)),
-            small: true,
+            has_custom_sizes: true,
             devices: None,
         };
-        bench.fill();
-        Some(bench)
+        harness.fill();
+        Some(harness)
     }
 
-    /// Like [`Bench::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables those,
+    /// Like [`Harness::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables those,
     /// because they dominate the run time in an emulated guest.
     pub(crate) fn on_devices() -> Option<Self> {
-        let mut bench = Self::new()?;
+        let mut harness = Self::new()?;
         if std::env::var_os("FABRIC_NO_DEVICES").is_some() {
-            return Some(bench);
+            return Some(harness);
         }
-        bench.devices = Some(Devices::attached(bench.ebpf_mut()));
-        bench.clear();
-        bench.fill();
-        Some(bench)
+        harness.devices = Some(Devices::attached(harness.ebpf_mut()));
+        harness.clear();
+        harness.fill();
+        Some(harness)
     }
 
     /// Returns a harness with all programs in their slots and empty maps, some of reduced size.
@@ -261,26 +261,26 @@ impl Bench {
             return None;
         }
         let (ebpf, trace) = loaded(&SMALL);
-        let mut bench = Self {
+        let mut harness = Self {
             ebpf: Some(ebpf),
             trace: Some(RefCell::new(trace)),
-            small: true,
+            has_custom_sizes: true,
             devices: None,
         };
         for (slot, program) in SLOT_PROGRAMS {
-            bench.slot(slot, program);
+            harness.slot(slot, program);
         }
-        Some(bench)
+        Some(harness)
     }
 
     /// The `KERNEL_*` flags for the running kernel, with tracing enabled.
-    pub(crate) fn kernel(&self) -> u32 {
-        KERNEL_TRACE | if knows_decap_l3() { KERNEL_DECAP_L3 } else { 0 }
+    pub(crate) fn kernel_flags(&self) -> u32 {
+        KERNEL_TRACE | if supports_decap_l3() { KERNEL_DECAP_L3 } else { 0 }
     }
 
     fn fill(&mut self) {
         self.settings(Settings {
-            kernel: self.kernel(),
+            kernel: self.kernel_flags(),
             ..book::settings()
         });
         for (slot, program) in SLOT_PROGRAMS {
@@ -302,7 +302,7 @@ impl Bench {
             );
         }
         for vni in [book::RED, book::DENIED] {
-            for workload in [book::WEB, book::API, book::VM, book::DB, book::LOST] {
+            for workload in [book::WEB, book::API, book::VM, book::DB, book::UNREACHABLE] {
                 self.station(vni, workload);
             }
         }
@@ -354,7 +354,7 @@ impl Bench {
             .expect("a classifier")
     }
 
-    pub(crate) fn empty<K: Pod, V: Pod>(&mut self, map: &str) {
+    pub(crate) fn clear_map<K: Pod, V: Pod>(&mut self, map: &str) {
         let mut map = HashMap::<&mut MapData, K, V>::try_from(self.map(map)).expect("a hash of these types");
         let keys: Vec<K> = map.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
@@ -362,7 +362,7 @@ impl Bench {
         }
     }
 
-    pub(crate) fn empty_trie<K: Pod, V: Pod>(&mut self, map: &str) {
+    pub(crate) fn clear_trie<K: Pod, V: Pod>(&mut self, map: &str) {
         let mut map = LpmTrie::<&mut MapData, K, V>::try_from(self.map(map)).expect("a trie of these types");
         let keys: Vec<_> = map.keys().map(|key| key.expect("the map can be read")).collect();
         for key in keys {
@@ -381,7 +381,7 @@ impl Bench {
             .unwrap_or(NO_TRACE)
     }
 
-    pub(crate) fn forget_trace(&self) {
+    pub(crate) fn clear_trace(&self) {
         let mut map = self.trace.as_ref().expect("present until drop").borrow_mut();
         let cpus = map.get(&0, 0).expect("exists").len();
         let values = PerCpuValues::try_from(vec![NO_TRACE; cpus]).expect("one value per CPU");
@@ -425,10 +425,10 @@ impl Bench {
 
     /// Runs a program on a frame and returns the verdict, output frame and mark. Fails if the kernel rejects the input.
     pub(crate) fn run(&self, program: &str, frame: &[u8], context: Context) -> Result<(u32, Vec<u8>, u32), io::Error> {
-        let mut ctx_in = [0; CONTEXT];
+        let mut ctx_in = [0; SK_BUFF_SIZE];
         ctx_in[CONTEXT_MARK..][..4].copy_from_slice(&context.mark.to_ne_bytes());
         ctx_in[CONTEXT_SEGMENT..][..4].copy_from_slice(&context.segment.to_ne_bytes());
-        let (mut out, mut ctx_out) = (vec![0; 8192], [0; CONTEXT]);
+        let (mut out, mut ctx_out) = (vec![0; 8192], [0; SK_BUFF_SIZE]);
         let options = TestRunOptions {
             data_in: Some(frame),
             data_out: Some(&mut out),

@@ -13,24 +13,24 @@ use super::bpffs::Pins;
 
 const SWITCH: &str = "/sys/kernel/rcu_expedited";
 /// The number of ports from which expediting pays off.
-pub(crate) const MANY: usize = 16;
+pub(crate) const PORTS_MIN: usize = 16;
 
 /// Keeps expedited RCU enabled until dropped.
 #[derive(Debug)]
-pub(crate) struct Hurry {
+pub(crate) struct ExpeditedRcu {
     switch: PathBuf,
     marker: PathBuf,
 }
 
-impl Hurry {
+impl ExpeditedRcu {
     /// Enables expedited RCU. Returns `None` if it is already enabled or cannot be enabled.
-    pub(crate) fn begin(pins: &Pins) -> Option<Self> {
-        Self::by(Path::new(SWITCH), pins.hurry())
+    pub(crate) fn enable(pins: &Pins) -> Option<Self> {
+        Self::enable_at(Path::new(SWITCH), pins.rcu_marker())
     }
 
     /// Disables expedited RCU if a killed run left it enabled.
-    pub(crate) fn end_former(pins: &Pins) {
-        let marker = pins.hurry();
+    pub(crate) fn disable_leftover(pins: &Pins) {
+        let marker = pins.rcu_marker();
         if marker.exists() {
             drop(Self {
                 switch: SWITCH.into(),
@@ -39,7 +39,7 @@ impl Hurry {
         }
     }
 
-    fn by(switch: &Path, marker: PathBuf) -> Option<Self> {
+    fn enable_at(switch: &Path, marker: PathBuf) -> Option<Self> {
         let is_off = fs::read_to_string(switch).is_ok_and(|text| text.trim() == "0");
         if !is_off || fs::create_dir_all(&marker).is_err() {
             return None;
@@ -52,7 +52,7 @@ impl Hurry {
     }
 }
 
-impl Drop for Hurry {
+impl Drop for ExpeditedRcu {
     fn drop(&mut self) {
         let undone = fs::write(&self.switch, "0").and_then(|()| fs::remove_dir(&self.marker));
         if let Err(error) = undone {
@@ -70,14 +70,17 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("fabric-hurry-{}", std::process::id()));
         fs::create_dir_all(&folder).expect("a folder");
         let (switch, marker) = (folder.join("switch"), folder.join("marker"));
-        let says = || fs::read_to_string(&switch).expect("read the switch");
+        let read_switch = || fs::read_to_string(&switch).expect("read the switch");
         fs::write(&switch, "0\n").expect("a file");
-        let hurry = Hurry::by(&switch, marker.clone()).expect("expediting was off");
-        assert!(says() == "1" && marker.exists());
-        assert!(Hurry::by(&switch, marker.clone()).is_none(), "expediting is already on");
+        let hurry = ExpeditedRcu::enable_at(&switch, marker.clone()).expect("expediting was off");
+        assert!(read_switch() == "1" && marker.exists());
+        assert!(
+            ExpeditedRcu::enable_at(&switch, marker.clone()).is_none(),
+            "expediting is already on"
+        );
         drop(hurry);
-        assert!(says() == "0" && !marker.exists());
-        assert!(Hurry::by(&folder.join("absent"), marker).is_none());
+        assert!(read_switch() == "0" && !marker.exists());
+        assert!(ExpeditedRcu::enable_at(&folder.join("absent"), marker).is_none());
         fs::remove_dir_all(&folder).expect("the folder");
     }
 }
