@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use crate::api::types::error::ApiError;
 use crate::packages::Packages;
 use crate::reconcile::Handle;
-use crate::reconcile::applied::{Force, Target};
-use crate::reconcile::views::Sight;
+use crate::reconcile::applied::{AppliedState, Target};
+use crate::reconcile::views::ViewReader;
 
 /// The replica, the datapath and the package store of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     pub(crate) membership: Membership,
-    pub(crate) sight: Sight,
+    pub(crate) views: ViewReader,
     pub(crate) reconcile: Handle,
     pub(crate) packages: Packages,
 }
@@ -41,16 +41,16 @@ impl Context {
 
     /// The target that stands for the domain's current records in the replica.
     pub(crate) fn target(&self, domain: &DomainName) -> Target {
-        let root = self.sight.root(&Scope::Domain(domain.clone()));
+        let root = self.views.root(&Scope::Domain(domain.clone()));
         Target {
             root,
-            begun: self.reconcile.begun(),
+            passes_started: self.reconcile.passes_started(),
         }
     }
 
     /// The hosts that are involved in a domain, plus this one.
     pub(crate) fn hosts(&self, domain: &Label) -> BTreeSet<NodeId> {
-        let view = self.sight.read(domain).view;
+        let view = self.views.read(domain).view;
         let mut hosts = view.map(|view| view.involved_hosts()).unwrap_or_default();
         hosts.insert(self.membership.id());
         hosts
@@ -87,8 +87,9 @@ impl Context {
     }
 
     async fn await_target(&self, domain: &DomainName, target: Target) {
-        let mut applied = self.reconcile.force();
-        let is_deleted = |state: &Force| !state.domains.contains_key(domain) && !self.sight.domains().contains(domain);
+        let mut applied = self.reconcile.applied();
+        let is_deleted =
+            |state: &AppliedState| !state.domains.contains_key(domain) && !self.views.domains().contains(domain);
         let reached = applied.wait_for(|state| state.reached(domain, target) || is_deleted(state));
         if reached.await.is_err() {
             // The node is shutting down.

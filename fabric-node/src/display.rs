@@ -21,9 +21,9 @@ pub(crate) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
 }
 
 /// The error for an object that does not exist.
-pub(crate) fn missing(kind: Kind, domain: &Label, name: &Label) -> ApiError {
+pub(crate) fn object_not_found(kind: Kind, domain: &Label, name: &Label) -> ApiError {
     match kind {
-        Kind::Domain => no_domain(name),
+        Kind::Domain => domain_not_found(name),
         _ => ApiError::not_found(format!(
             "there is no {kind} {name} in domain {domain}; create it with `fabricctl apply`"
         )),
@@ -31,7 +31,7 @@ pub(crate) fn missing(kind: Kind, domain: &Label, name: &Label) -> ApiError {
 }
 
 /// The error for a domain that does not exist.
-pub(crate) fn no_domain(domain: &Label) -> ApiError {
+pub(crate) fn domain_not_found(domain: &Label) -> ApiError {
     ApiError::not_found(format!("there is no domain {domain}; create it with `fabricctl apply`"))
 }
 
@@ -44,13 +44,13 @@ pub(crate) fn rfc3339(stamp: Stamp) -> String {
 }
 
 /// The names of the nodes, with the ID in place of an unknown name.
-pub(crate) fn called(nodes: &[NodeId], names: &BTreeMap<NodeId, Label>) -> Vec<String> {
+pub(crate) fn node_names(nodes: &[NodeId], names: &BTreeMap<NodeId, Label>) -> Vec<String> {
     let name = |node: &NodeId| names.get(node).map_or_else(|| node.to_string(), ToString::to_string);
     nodes.iter().map(name).collect()
 }
 
 /// Converts a node's liveness to the API type.
-pub(crate) fn state(liveness: Liveness) -> PeerState {
+pub(crate) fn peer_state(liveness: Liveness) -> PeerState {
     match liveness {
         Liveness::Live => PeerState::Live,
         Liveness::Suspect => PeerState::Suspect,

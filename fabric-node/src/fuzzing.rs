@@ -35,21 +35,21 @@ pub const TARGETS: &[(&str, Target)] = &[
 
 /// API request bodies.
 pub fn api(bytes: &[u8]) {
-    fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+    fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
         if let Ok(value) = serde_json::from_slice::<T>(bytes) {
             let written = serde_json::to_vec(&value).unwrap_or_default();
             assert_eq!(serde_json::from_slice(&written).ok(), Some(value));
         }
     }
-    same::<Apply>(bytes);
-    same::<Attach>(bytes);
-    same::<TokenRequest>(bytes);
-    same::<UserRequest>(bytes);
-    same::<FunctionLoad>(bytes);
-    same::<Rollback>(bytes);
-    same::<Resolve>(bytes);
-    same::<AnchorRequest>(bytes);
-    same::<CaRotate>(bytes);
+    check_round_trip::<Apply>(bytes);
+    check_round_trip::<Attach>(bytes);
+    check_round_trip::<TokenRequest>(bytes);
+    check_round_trip::<UserRequest>(bytes);
+    check_round_trip::<FunctionLoad>(bytes);
+    check_round_trip::<Rollback>(bytes);
+    check_round_trip::<Resolve>(bytes);
+    check_round_trip::<AnchorRequest>(bytes);
+    check_round_trip::<CaRotate>(bytes);
 }
 
 /// A guest's DHCP requests.
@@ -64,21 +64,21 @@ pub fn dns(bytes: &[u8]) {
 
 /// RPCs from other nodes.
 pub fn call(bytes: &[u8]) {
-    rpc::read_call(bytes);
+    rpc::fuzz_decode(bytes);
 }
 
 /// The configuration file and two files in the data directory: the saved settings and the quarantine records.
 pub fn config(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _read = config::Config::parse(Path::new("fuzz"), text);
-        let _kept = config::Kept::parse(Path::new("fuzz"), text);
+        let _kept = config::SavedFlags::parse(Path::new("fuzz"), text);
     }
-    quarantine::read_notes(bytes);
+    quarantine::fuzz_files(bytes);
 }
 
 /// Discovery entries in etcd, which is not trusted.
 pub fn etcd(bytes: &[u8]) {
-    discovery::read_entry(bytes);
+    discovery::fuzz_entry(bytes);
 }
 
 /// Points in time and version preconditions, from the command line or HTTP.
@@ -137,7 +137,7 @@ mod tests {
         let kept =
             b"version = 1\n[given]\nlisten = \"192.0.2.1:5\"\nadvertise = [\"[2001:db8::1]:9\"]\nsocket = \"/s\"\n";
         let config = config::COMMENTED_DEFAULT.as_bytes().to_vec();
-        [vec![config, kept.to_vec()], quarantine::some_notes()].concat()
+        [vec![config, kept.to_vec()], quarantine::fuzz_seeds()].concat()
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
         for (name, target) in TARGETS {
             let made = match *name {
                 "fabric-node-api" => bodies(),
-                "fabric-node-call" => vec![rpc::a_call()],
+                "fabric-node-call" => vec![rpc::fuzz_seed()],
                 "fabric-node-moment" => ["15m", "2026-01-31T14:00:00Z", "none", "\"v0\"", "*"]
                     .map(|text| text.as_bytes().to_vec())
                     .to_vec(),

@@ -7,6 +7,7 @@ pub mod api;
 pub mod backup;
 mod cluster;
 pub mod cni;
+mod compat;
 pub mod config;
 mod context;
 pub mod ctl;

@@ -13,31 +13,31 @@ use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// A node's write lock, with its per-domain and per-endpoint locks.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct WriteLock {
     gate: RwLock<()>,
     domains: Mutex<BTreeMap<DomainName, Arc<RwLock<()>>>>,
     /// Objects that applies are writing and that are not yet in the catalogue.
-    ahead: Mutex<Ahead>,
-    attaches: Mutex<BTreeMap<(DomainName, EndpointName), Attaching>>,
+    in_flight: Mutex<InFlight>,
+    attach_locks: Mutex<BTreeMap<(DomainName, EndpointName), AttachLock>>,
 }
 
-type Attaching = Arc<tokio::sync::Mutex<()>>;
+type AttachLock = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Debug, Default)]
-struct Ahead {
-    last: u64,
+struct InFlight {
+    last_id: u64,
     objects: BTreeMap<u64, Vec<Object>>,
 }
 
 /// A shared hold on the write lock. Its objects count as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Beside<'a> {
-    turns: &'a Turns,
-    number: u64,
+pub(crate) struct SharedWriteGuard<'a> {
+    lock: &'a WriteLock,
+    id: u64,
     _gate: RwLockReadGuard<'a, ()>,
 }
 
-impl Turns {
+impl WriteLock {
     /// The lock of a domain. A large apply holds it exclusively instead of the write lock, so that it delays no other
     /// domain. Other writers share it before they take the write lock. Several domains are locked in name order.
     pub(crate) fn domain(&self, domain: &DomainName) -> Arc<RwLock<()>> {
@@ -53,22 +53,22 @@ impl Turns {
 
     /// Takes the write lock shared and runs admission on the objects. Returns `None` if the verdicts depend on writes
     /// in flight. `look` must call its argument with the current catalogue.
-    pub(crate) async fn beside(
+    pub(crate) async fn try_shared(
         &self,
         objects: &[Object],
         look: impl FnOnce(&dyn Fn(&Catalogue) -> Option<Verdicts>) -> Option<Verdicts>,
-    ) -> Option<(Beside<'_>, Verdicts)> {
+    ) -> Option<(SharedWriteGuard<'_>, Verdicts)> {
         let gate = self.gate.read().await;
-        let mut ahead = self.ahead();
+        let mut ahead = self.in_flight();
         let others: Vec<Object> = ahead.objects.values().flatten().cloned().collect();
-        let verdicts = look(&|catalogue| independent(catalogue, &others, objects))?;
-        ahead.last += 1;
-        let number = ahead.last;
-        ahead.objects.insert(number, written(&verdicts));
+        let verdicts = look(&|catalogue| admit_if_independent(catalogue, &others, objects))?;
+        ahead.last_id += 1;
+        let number = ahead.last_id;
+        ahead.objects.insert(number, changed_objects(&verdicts));
         drop(ahead);
-        let beside = Beside {
-            turns: self,
-            number,
+        let beside = SharedWriteGuard {
+            lock: self,
+            id: number,
             _gate: gate,
         };
         Some((beside, verdicts))
@@ -76,41 +76,41 @@ impl Turns {
 
     /// Serializes the attaches of one endpoint, because a failed attach undoes state that a concurrent one would rely
     /// on.
-    pub(crate) async fn attach(&self, domain: &DomainName, endpoint: &EndpointName) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut attaches = self.attaches.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) async fn lock_endpoint(&self, domain: &DomainName, endpoint: &EndpointName) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut attaches = self.attach_locks.lock().unwrap_or_else(PoisonError::into_inner);
             // Drop the locks that no task holds or waits for.
-            attaches.retain(|_, turn| Arc::strong_count(turn) > 1);
+            attaches.retain(|_, lock| Arc::strong_count(lock) > 1);
             attaches.entry((domain.clone(), endpoint.clone())).or_default().clone()
         };
-        turn.lock_owned().await
+        lock.lock_owned().await
     }
 
-    fn ahead(&self) -> MutexGuard<'_, Ahead> {
-        self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+    fn in_flight(&self) -> MutexGuard<'_, InFlight> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Beside<'_> {
+impl Drop for SharedWriteGuard<'_> {
     fn drop(&mut self) {
-        self.turns.ahead().objects.remove(&self.number);
+        self.lock.in_flight().objects.remove(&self.id);
     }
 }
 
 /// Runs admission on `objects`. Returns `None` if the verdicts could depend on whether or when the concurrent writes in
 /// `others` complete.
-fn independent(catalogue: &Catalogue, others: &[Object], objects: &[Object]) -> Option<Verdicts> {
+fn admit_if_independent(catalogue: &Catalogue, others: &[Object], objects: &[Object]) -> Option<Verdicts> {
     let verdicts = admit(catalogue, objects);
     if others.is_empty() {
         return Some(verdicts);
     }
     let good = |verdicts: &Verdicts| verdicts.values().all(Result::is_ok);
-    let both = || [others, &written(&verdicts)].concat();
+    let both = || [others, &changed_objects(&verdicts)].concat();
     (good(&verdicts) && good(&admit(catalogue, &both()))).then_some(verdicts)
 }
 
 /// The objects that change, with the values that were chosen for them.
-fn written(verdicts: &Verdicts) -> Vec<Object> {
+fn changed_objects(verdicts: &Verdicts) -> Vec<Object> {
     let changes = verdicts.values().flatten().flatten();
     let changed = changes.filter(|change| change.outcome != Outcome::Unchanged);
     changed.map(|change| change.object.clone()).collect()
@@ -134,8 +134,12 @@ mod tests {
         ))
     }
 
-    async fn beside<'a>(turns: &'a Turns, catalogue: &Catalogue, objects: &[Object]) -> Option<(Beside<'a>, Verdicts)> {
-        turns.beside(objects, |look| look(catalogue)).await
+    async fn try_shared<'a>(
+        lock: &'a WriteLock,
+        catalogue: &Catalogue,
+        objects: &[Object],
+    ) -> Option<(SharedWriteGuard<'a>, Verdicts)> {
+        lock.try_shared(objects, |look| look(catalogue)).await
     }
 
     #[tokio::test]
@@ -143,9 +147,9 @@ mod tests {
         let mut catalogue = Catalogue::default();
         let red = objects("{kind: Domain, name: red}").remove(0);
         catalogue.insert(red, Stamp::default());
-        let turns = Turns::default();
-        let first = beside(&turns, &catalogue, &network("one", "10.0.1.0/24")).await;
-        let second = beside(&turns, &catalogue, &network("two", "10.0.2.0/24")).await;
+        let lock = WriteLock::default();
+        let first = try_shared(&lock, &catalogue, &network("one", "10.0.1.0/24")).await;
+        let second = try_shared(&lock, &catalogue, &network("two", "10.0.2.0/24")).await;
         assert!(first.is_some() && second.is_some());
         let port = objects("{kind: Endpoint, domain: red, name: web, spec: {network: one}}");
         for (dependent, why) in [
@@ -153,13 +157,13 @@ mod tests {
             (&network("three", "10.0.2.0/25"), "overlaps"),
             (&port, "its network is still being written"),
         ] {
-            assert!(beside(&turns, &catalogue, dependent).await.is_none(), "{why}");
+            assert!(try_shared(&lock, &catalogue, dependent).await.is_none(), "{why}");
         }
-        let mut alone = std::pin::pin!(turns.lock());
+        let mut alone = std::pin::pin!(lock.lock());
         assert!(futures::poll!(&mut alone).is_pending(), "two applies hold the lock");
         drop((first, second));
         drop(alone.await);
-        let (_turn, refused) = beside(&turns, &catalogue, &port)
+        let (_guard, refused) = try_shared(&lock, &catalogue, &port)
             .await
             .expect("no other write is in flight");
         assert!(refused.values().all(Result::is_err), "there is no such network");
@@ -168,10 +172,10 @@ mod tests {
     #[tokio::test]
     async fn attaches_of_one_endpoint_are_serialized() {
         let name = |text: &str| text.parse().expect("a name");
-        let (turns, red, web) = (Turns::default(), name("red"), name("web"));
-        let first = turns.attach(&red, &web).await;
-        let _other = turns.attach(&red, &name("db")).await;
-        let mut second = std::pin::pin!(turns.attach(&red, &web));
+        let (lock, red, web) = (WriteLock::default(), name("red"), name("web"));
+        let first = lock.lock_endpoint(&red, &web).await;
+        let _other = lock.lock_endpoint(&red, &name("db")).await;
+        let mut second = std::pin::pin!(lock.lock_endpoint(&red, &web));
         assert!(futures::poll!(&mut second).is_pending());
         drop(first);
         let _second = second.await;

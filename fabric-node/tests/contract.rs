@@ -2,12 +2,12 @@
 //! backend. Checks JSON and tables against golden files, exit codes, and the requests that reach the daemon. `BLESS=1`
 //! rewrites the golden files.
 
-#[path = "contract/authority.rs"]
-mod authority;
-#[path = "contract/fleet.rs"]
-mod fleet;
+#[path = "contract/ca_export.rs"]
+mod ca_export;
 #[path = "contract/http.rs"]
 mod http;
+#[path = "contract/mock_backend.rs"]
+mod mock_backend;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -18,7 +18,7 @@ use fabric_node::api::routes::router;
 use fabric_node::api::serve;
 use fabric_node::backup;
 use fabric_node::ctl::{self, args::Cli};
-use fleet::Fleet;
+use mock_backend::MockBackend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -30,13 +30,13 @@ const DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
 /// A mock daemon on its own socket.
 struct Daemon {
     dir: tempfile::TempDir,
-    fleet: Arc<Fleet>,
+    fleet: Arc<MockBackend>,
     changes: TaskTracker,
 }
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-struct Done {
+struct CommandOutput {
     code: u8,
     out: String,
     err: String,
@@ -44,10 +44,10 @@ struct Done {
 
 impl Daemon {
     async fn start() -> Self {
-        Self::with(Fleet::default()).await
+        Self::with(MockBackend::default()).await
     }
 
-    async fn with(fleet: Fleet) -> Self {
+    async fn with(fleet: MockBackend) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let fleet = Arc::new(fleet);
         let listener = serve::bind(&dir.path().join("api.sock"), None).await.expect("bound");
@@ -57,13 +57,13 @@ impl Daemon {
         Self { dir, fleet, changes }
     }
 
-    async fn ctl(&self, line: &str) -> Done {
+    async fn ctl(&self, line: &str) -> CommandOutput {
         let api = format!("unix:{}", self.dir.path().join("api.sock").display());
         run(&format!("fabricctl {line} --api {api}")).await
     }
 
-    fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut self.fleet.asked.lock().expect("lock is not poisoned"))
+    fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.fleet.requests.lock().expect("lock is not poisoned"))
     }
 
     fn file(&self, name: &str, text: &str) -> String {
@@ -96,7 +96,7 @@ impl Daemon {
     }
 }
 
-async fn run(line: &str) -> Done {
+async fn run(line: &str) -> CommandOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let cli = Cli::try_parse_from(line.split_whitespace()).expect(line);
     let output = cli.output;
@@ -105,11 +105,11 @@ async fn run(line: &str) -> Done {
     let code = match result {
         Ok(()) => 0,
         Err(problem) => {
-            err += &problem.told(output);
+            err += &problem.formatted(output);
             problem.exit().code()
         }
     };
-    Done {
+    CommandOutput {
         code,
         out: String::from_utf8(out).expect("text"),
         err,
@@ -224,7 +224,7 @@ async fn commands_reach_the_daemon_with_their_author() {
         assert_eq!(daemon.ctl(line).await.code, 0, "{line}");
     }
     assert_eq!(
-        daemon.asked(),
+        daemon.take_requests(),
         [
             format!("apply by {me} [\"kind: Domain\"] 0 wait=false replicas=0"),
             format!("apply by {me} [\"kind: Domain\"] 0 wait=false replicas=1"),
@@ -255,7 +255,7 @@ async fn errors_have_exit_code_and_explanation() {
     let daemon = Daemon::start().await;
     let wrong = daemon.file("wrong.yaml", "wrong");
     let good = daemon.file("good.yaml", "good");
-    for (line, code, said) in [
+    for (line, code, expected) in [
         (
             "describe ep nobody -d red".to_owned(),
             1,
@@ -320,7 +320,7 @@ async fn errors_have_exit_code_and_explanation() {
     ] {
         let done = daemon.ctl(&line).await;
         assert_eq!(done.code, code, "{line}: {done:?}");
-        assert!(done.err.contains(&said), "{line}: {done:?}");
+        assert!(done.err.contains(&expected), "{line}: {done:?}");
     }
     let warned = daemon.ctl("endpoint attach red/web-1 --netns web").await;
     assert_eq!(
@@ -340,8 +340,8 @@ async fn version_mismatch_is_refused_with_current_version() {
         for line in [apply, delete].into_iter().take(if version == "none" { 1 } else { 2 }) {
             let done = daemon.ctl(&line).await;
             assert_eq!(done.code, code, "{line}: {done:?}");
-            let told = format!("  Network red/lan: its version is v5f0e2c9a7b114d32; expected {version}\n");
-            assert_eq!(done.err.contains(&told), code == 1, "{line}: {done:?}");
+            let expected = format!("  Network red/lan: its version is v5f0e2c9a7b114d32; expected {version}\n");
+            assert_eq!(done.err.contains(&expected), code == 1, "{line}: {done:?}");
         }
     }
     let path = "/v1/domains/red/network/lan HTTP/1.1";
@@ -382,7 +382,7 @@ async fn write_completes_after_client_disconnects() {
     timeout(DEADLINE, daemon.changes.wait())
         .await
         .expect("the write finishes");
-    assert_eq!(daemon.asked().len(), 1);
+    assert_eq!(daemon.take_requests().len(), 1);
 }
 
 #[tokio::test]
@@ -393,7 +393,7 @@ async fn node_remove_disowns_only_with_flag() {
         ("node remove --disown h2", "remove node h2 and disown it by "),
     ] {
         assert_eq!(daemon.ctl(line).await.code, 0);
-        let last = daemon.asked().pop().expect("a request was recorded");
+        let last = daemon.take_requests().pop().expect("a request was recorded");
         assert!(last.starts_with(asked), "{last}");
     }
 }
@@ -405,8 +405,9 @@ async fn backup_file_is_private_and_never_partial() {
     let line = format!("backup {}", file.display());
     let done = daemon.ctl(&line).await;
     assert_eq!(done.code, 0, "{done:?}");
-    let told = "2 objects of 1 domains of cluster prod (00000000000000000000000000000000) as of 2026-01-02T03:04:05Z";
-    assert!(done.out.contains(told), "{done:?}");
+    let expected =
+        "2 objects of 1 domains of cluster prod (00000000000000000000000000000000) as of 2026-01-02T03:04:05Z";
+    assert!(done.out.contains(expected), "{done:?}");
     let mode = std::fs::metadata(&file).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let read = backup::read(&std::fs::read(&file).expect("a file")[..]).expect("a complete backup");
@@ -418,9 +419,9 @@ async fn backup_file_is_private_and_never_partial() {
     let nowhere = daemon.ctl("backup /no/such/directory/fabric.jsonl").await;
     assert_eq!(nowhere.code, 2, "{nowhere:?}");
 
-    let dying = Daemon::with(Fleet {
-        breaks_off: true,
-        ..Fleet::default()
+    let dying = Daemon::with(MockBackend {
+        truncates_backup: true,
+        ..MockBackend::default()
     })
     .await;
     let file = dying.dir.path().join("fabric.jsonl");

@@ -1,8 +1,8 @@
 //! Tests the API over TLS with the real client and listener on loopback, using certificates of test clusters. Covers
 //! authentication, the errors for refused clients, and the timeouts of idle connections.
 
-#[path = "contract/fleet.rs"]
-mod fleet;
+#[path = "contract/mock_backend.rs"]
+mod mock_backend;
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use fabric_node::api::refusals::Refusals;
 use fabric_node::api::routes::router;
 use fabric_node::api::serve;
 use fabric_node::ctl::{self, args::Cli};
-use fleet::{Fleet, now};
 use membership::id::ClusterId;
 use membership::identity::NodeKey;
 use membership::pki::{Authority, LEAF_LIFETIME, Roots, tls, to_pem};
+use mock_backend::{MockBackend, now};
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -41,7 +41,7 @@ struct Cluster {
 }
 
 /// The key and certificate of a user or node.
-struct Person {
+struct KeyAndCertificate {
     key: NodeKey,
     certificate: Bytes,
 }
@@ -57,20 +57,20 @@ impl Cluster {
         }
     }
 
-    fn node(&self) -> Person {
+    fn node(&self) -> KeyAndCertificate {
         let key = NodeKey::generate();
         let certificate = self
             .authority
             .issue(None, &key.public(), LEAF_LIFETIME, now())
             .expect("issued");
-        Person { key, certificate }
+        KeyAndCertificate { key, certificate }
     }
 
-    fn user(&self, issued: Duration) -> Person {
+    fn user(&self, issued: Duration) -> KeyAndCertificate {
         let key = NodeKey::generate();
         let name = "alice".parse().expect("a name");
         let certificate = self.authority.issue_user(&name, &key.public(), DAY / 2, issued);
-        Person {
+        KeyAndCertificate {
             key,
             certificate: certificate.expect("issued"),
         }
@@ -80,7 +80,7 @@ impl Cluster {
 /// A node's API on loopback.
 struct Node {
     dir: tempfile::TempDir,
-    fleet: Arc<Fleet>,
+    fleet: Arc<MockBackend>,
     refusals: Arc<Refusals>,
     address: SocketAddr,
     credentials: watch::Sender<Credentials>,
@@ -92,11 +92,11 @@ impl Node {
     }
 
     /// Starts a node that trusts `cluster` and presents the certificate of `shown`.
-    async fn start_as(cluster: &Cluster, shown: &Person) -> Self {
+    async fn start_as(cluster: &Cluster, shown: &KeyAndCertificate) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let fleet = Arc::new(Fleet {
+        let fleet = Arc::new(MockBackend {
             authority: Some(cluster.authority.clone()),
-            ..Fleet::default()
+            ..MockBackend::default()
         });
         let unix = serve::bind(&dir.path().join("api.sock"), None).await.expect("bound");
         tokio::spawn(serve::serve(unix, router(fleet.clone(), TaskTracker::new()), pending()));
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// Writes an identity file like that of `user create`.
-    fn identity(&self, name: &str, person: &Person, cluster: &Cluster) -> PathBuf {
+    fn identity(&self, name: &str, person: &KeyAndCertificate, cluster: &Cluster) -> PathBuf {
         let path = self.dir.path().join(name);
         let text = person.key.to_pem().expect("PEM").to_string()
             + &to_pem(&person.certificate).expect("PEM")
@@ -135,7 +135,7 @@ impl Node {
         path
     }
 
-    async fn local(&self, line: &str) -> Done {
+    async fn local(&self, line: &str) -> CommandOutput {
         run(&format!(
             "fabricctl --api unix:{} {line}",
             self.dir.path().join("api.sock").display()
@@ -143,7 +143,7 @@ impl Node {
         .await
     }
 
-    async fn remote(&self, identity: &std::path::Path, line: &str) -> Done {
+    async fn remote(&self, identity: &std::path::Path, line: &str) -> CommandOutput {
         let api = format!("https://{}", self.address);
         run(&format!(
             "fabricctl --api {api} --identity {} {line}",
@@ -153,10 +153,10 @@ impl Node {
     }
 
     async fn raw(&self, client: ClientConfig, cluster: &Cluster) -> std::io::Result<String> {
-        ask(self.address, client, cluster).await
+        request_status(self.address, client, cluster).await
     }
 
-    async fn counted(&self, name: &str, wanted: u64) {
+    async fn wait_for_counter(&self, name: &str, wanted: u64) {
         let value = || self.refusals.counters().into_iter().find(|(of, _)| *of == name);
         let until = async {
             while value().is_none_or(|(_, count)| count != wanted) {
@@ -170,13 +170,13 @@ impl Node {
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-struct Done {
+struct CommandOutput {
     code: u8,
     out: String,
     err: String,
 }
 
-async fn run(line: &str) -> Done {
+async fn run(line: &str) -> CommandOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let cli = Cli::try_parse_from(line.split_whitespace()).expect(line);
     let result = ctl::run(cli, &mut out, &mut err).await;
@@ -189,11 +189,11 @@ async fn run(line: &str) -> Done {
         |()| 0,
     );
     let out = String::from_utf8(out).expect("text");
-    Done { code, out, err }
+    CommandOutput { code, out, err }
 }
 
 /// Sends a raw status request and returns the whole response.
-async fn ask(address: SocketAddr, client: ClientConfig, cluster: &Cluster) -> std::io::Result<String> {
+async fn request_status(address: SocketAddr, client: ClientConfig, cluster: &Cluster) -> std::io::Result<String> {
     let tcp = TcpStream::connect(address).await?;
     let name = tls::any_node(&cluster.roots).expect("a name");
     let mut stream = TlsConnector::from(Arc::new(client)).connect(name, tcp).await?;
@@ -204,7 +204,7 @@ async fn ask(address: SocketAddr, client: ClientConfig, cluster: &Cluster) -> st
     Ok(answer)
 }
 
-fn client(person: &Person, cluster: &Cluster) -> ClientConfig {
+fn client(person: &KeyAndCertificate, cluster: &Cluster) -> ClientConfig {
     tls::client(&person.key, &person.certificate, &cluster.roots).expect("TLS")
 }
 
@@ -243,7 +243,7 @@ async fn created_user_can_run_commands_over_tls() {
         let done = node.remote(&file, line).await;
         assert_eq!(done.code, 0, "{line}: {done:?}");
     }
-    let asked = node.fleet.asked.lock().expect("lock is not poisoned").join("\n");
+    let asked = node.fleet.requests.lock().expect("lock is not poisoned").join("\n");
     assert!(
         asked.contains("user alice by ") && asked.contains(" for 28800 s"),
         "{asked}"
@@ -293,9 +293,9 @@ async fn identity_of_another_cluster_is_refused() {
             .await
             .expect_err("refused");
         assert!(refused.to_string().contains(alert), "{refused}");
-        node.counted("api_refused_handshake", 3 + number as u64).await;
+        node.wait_for_counter("api_refused_handshake", 3 + number as u64).await;
     }
-    assert!(node.fleet.asked.lock().expect("lock is not poisoned").is_empty());
+    assert!(node.fleet.requests.lock().expect("lock is not poisoned").is_empty());
 }
 
 #[tokio::test]
@@ -315,7 +315,7 @@ async fn expired_identity_is_refused_by_client_and_node() {
         .await
         .expect_err("refused");
     assert!(refused.to_string().contains("CertificateExpired"), "{refused}");
-    node.counted("api_refused_handshake", 1).await;
+    node.wait_for_counter("api_refused_handshake", 1).await;
 }
 
 #[tokio::test]
@@ -328,7 +328,7 @@ async fn node_certificate_gives_no_api_access() {
         answer.starts_with("HTTP/1.1 403") && answer.contains("\"forbidden\""),
         "{answer}"
     );
-    node.counted("api_refused_not_user", 1).await;
+    node.wait_for_counter("api_refused_not_user", 1).await;
     let file = node.identity("node.pem", &other, &cluster);
     let done = node.remote(&file, "status").await;
     assert_eq!(done.code, 77, "{done:?}");
@@ -338,11 +338,11 @@ async fn node_certificate_gives_no_api_access() {
 async fn client_without_certificate_or_tls_is_refused() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;
-    let mut nobody = client(&cluster.user(now()), &cluster);
-    nobody.client_auth_cert_resolver = Arc::new(Nobody);
-    let refused = node.raw(nobody, &cluster).await.expect_err("refused");
+    let mut anonymous = client(&cluster.user(now()), &cluster);
+    anonymous.client_auth_cert_resolver = Arc::new(NoCertificate);
+    let refused = node.raw(anonymous, &cluster).await.expect_err("refused");
     assert!(refused.to_string().contains("CertificateRequired"), "{refused}");
-    node.counted("api_refused_handshake", 1).await;
+    node.wait_for_counter("api_refused_handshake", 1).await;
 
     let mut plain = TcpStream::connect(node.address).await.expect("connected");
     plain
@@ -352,14 +352,14 @@ async fn client_without_certificate_or_tls_is_refused() {
     let mut answer = Vec::new();
     plain.read_to_end(&mut answer).await.expect("ended");
     assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
-    node.counted("api_refused_handshake", 2).await;
+    node.wait_for_counter("api_refused_handshake", 2).await;
 }
 
 /// A certificate resolver that offers no client certificate.
 #[derive(Debug)]
-struct Nobody;
+struct NoCertificate;
 
-impl rustls::client::ResolvesClientCert for Nobody {
+impl rustls::client::ResolvesClientCert for NoCertificate {
     fn resolve(
         &self,
         _roots: &[&[u8]],
@@ -383,7 +383,7 @@ async fn credentials_change_without_a_restart() {
     let stream = TcpStream::connect(node.address).await.expect("connected");
     let connector = TlsConnector::from(Arc::new(config.clone()));
     let name = tls::any_node(&before.roots).expect("a name");
-    let mut standing = connector.connect(name, stream).await.expect("a handshake");
+    let mut established = connector.connect(name, stream).await.expect("a handshake");
     assert!(
         node.raw(new.0.clone(), new.1).await.is_err(),
         "the new root is not trusted yet"
@@ -398,9 +398,9 @@ async fn credentials_change_without_a_restart() {
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert!(node.raw(old.0, old.1).await.is_err(), "the old root is distrusted");
     let ask = b"GET /v1/status HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
-    standing.write_all(ask).await.expect("written");
+    established.write_all(ask).await.expect("written");
     let mut answer = String::new();
-    standing.read_to_string(&mut answer).await.expect("an answer");
+    established.read_to_string(&mut answer).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
@@ -412,7 +412,7 @@ async fn client_accepts_only_node_certificates_of_its_cluster() {
         let file = node.identity("alice.pem", &ours.user(now()), &ours);
         let done = node.remote(&file, "status").await;
         assert_eq!(done.code, 77, "{done:?}");
-        assert!(node.fleet.asked.lock().expect("lock is not poisoned").is_empty());
+        assert!(node.fleet.requests.lock().expect("lock is not poisoned").is_empty());
     }
 }
 
@@ -439,14 +439,14 @@ async fn stalled_handshakes_and_requests_time_out() {
         silent.push(TcpStream::connect(node.address).await.expect("connected"));
     }
     let mut beyond = TcpStream::connect(node.address).await.expect("connected");
-    ends(&mut beyond, "a handshake beyond the per-client limit").await;
-    node.counted("api_refused_busy", 1).await;
+    assert_closed(&mut beyond, "a handshake beyond the per-client limit").await;
+    node.wait_for_counter("api_refused_busy", 1).await;
     tokio::time::pause();
     for mut stream in silent {
-        ends(&mut stream, "a stalled handshake").await;
+        assert_closed(&mut stream, "a stalled handshake").await;
     }
     tokio::time::resume();
-    node.counted("api_refused_slow", 16).await;
+    node.wait_for_counter("api_refused_slow", 16).await;
 
     for head in ["", "GET /v1/status HTTP/1.1\r\nhost"] {
         let tcp = TcpStream::connect(node.address).await.expect("connected");
@@ -458,7 +458,7 @@ async fn stalled_handshakes_and_requests_time_out() {
             .expect("a handshake");
         stream.write_all(head.as_bytes()).await.expect("sent");
         tokio::time::pause();
-        ends(&mut stream, "half a request").await;
+        assert_closed(&mut stream, "half a request").await;
         tokio::time::resume();
     }
     let file = node.identity("alice.pem", &cluster.user(now()), &cluster);
@@ -467,7 +467,7 @@ async fn stalled_handshakes_and_requests_time_out() {
 }
 
 /// Asserts that the server closes the connection, either cleanly or with an error.
-async fn ends(stream: &mut (impl AsyncRead + Unpin), what: &str) {
+async fn assert_closed(stream: &mut (impl AsyncRead + Unpin), what: &str) {
     let ended = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok(), "{what} was not closed");
 }

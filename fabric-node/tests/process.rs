@@ -1,6 +1,6 @@
 //! Runs `fabric-node` and `fabricctl` as processes, and checks their exit codes and error messages.
 
-use fabric_node::backup::{self, Head, Writer};
+use fabric_node::backup::{self, Header, Writer};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn node(arguments: &[&str]) -> Output {
     run(env!("CARGO_BIN_EXE_fabric-node"), arguments)
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -41,8 +41,8 @@ fn printed_default_config_is_valid() {
         "--data",
         &dir.path().join("none").display().to_string(),
     ]);
-    assert_eq!(purge.status.code(), Some(1), "{}", said(&purge));
-    assert!(said(&purge).contains("--data"), "{}", said(&purge));
+    assert_eq!(purge.status.code(), Some(1), "{}", stderr(&purge));
+    assert!(stderr(&purge).contains("--data"), "{}", stderr(&purge));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn invalid_usage_exits_with_2() {
     let unknown = node(&["run", "--config", &file]);
     assert_eq!(unknown.status.code(), Some(2));
     assert!(
-        said(&unknown).contains("node.toml:2: unknown key mesh.lissten; did you mean mesh.listen?"),
+        stderr(&unknown).contains("node.toml:2: unknown key mesh.lissten; did you mean mesh.listen?"),
         "{unknown:?}"
     );
     assert_eq!(node(&["join"]).status.code(), Some(2));
@@ -62,7 +62,7 @@ fn invalid_usage_exits_with_2() {
     let etcd = config(dir.path(), "[discovery]\netcd = [\"https://192.0.2.1:2379\"]\n");
     let no_root = node(&["run", "--config", &etcd]);
     assert_eq!(no_root.status.code(), Some(2));
-    assert!(said(&no_root).contains("discovery.ca_file"), "{no_root:?}");
+    assert!(stderr(&no_root).contains("discovery.ca_file"), "{no_root:?}");
     assert_eq!(
         run(env!("CARGO_BIN_EXE_fabricctl"), &["frobnicate"]).status.code(),
         Some(2)
@@ -86,8 +86,8 @@ fn run_without_node_suggests_init() {
         "127.0.0.1",
     ];
     let output = node(&flags);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
-    assert!(said(&output).contains("fabric-node init"), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    assert!(stderr(&output).contains("fabric-node init"), "{}", stderr(&output));
 }
 
 #[test]
@@ -105,9 +105,9 @@ fn init_is_idempotent_and_bad_token_is_usage_error() {
         "127.0.0.1:1",
     ];
     let made = node(&[&["init"], &flags[..]].concat());
-    assert_eq!(made.status.code(), Some(0), "{}", said(&made));
+    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     let again = node(&[&["init"], &flags[..]].concat());
-    assert_eq!(again.status.code(), Some(0), "{}", said(&again));
+    assert_eq!(again.status.code(), Some(0), "{}", stderr(&again));
     assert!(
         String::from_utf8_lossy(&again.stdout).contains("nothing was changed"),
         "{again:?}"
@@ -124,8 +124,8 @@ fn init_is_idempotent_and_bad_token_is_usage_error() {
         "127.0.0.1:2",
     ];
     let bad = node(&[&["join", "no-token"], &flags[..]].concat());
-    assert_eq!(bad.status.code(), Some(2), "{}", said(&bad));
-    assert!(said(&bad).contains("fabricctl token create"), "{}", said(&bad));
+    assert_eq!(bad.status.code(), Some(2), "{}", stderr(&bad));
+    assert!(stderr(&bad).contains("fabricctl token create"), "{}", stderr(&bad));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn restore_needs_valid_backup_and_no_existing_node() {
         node(&[&["init", "--restore", from], &settings[..]].concat())
     };
     let mut writer = Writer::default();
-    let head = Head {
+    let head = Header {
         format: backup::FORMAT,
         cluster: "0".repeat(32),
         cluster_name: "prod".to_owned(),
@@ -160,20 +160,24 @@ fn restore_needs_valid_backup_and_no_existing_node() {
     std::fs::write(&saved, &whole).expect("written");
     let made = init("data", &saved);
     let out = String::from_utf8_lossy(&made.stdout);
-    assert_eq!(made.status.code(), Some(0), "{}", said(&made));
+    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     assert!(
         out.contains("made cluster prod (") && out.contains("restored 0 objects"),
         "{out}"
     );
     let again = init("data", &saved);
     assert_eq!(again.status.code(), Some(1));
-    assert!(said(&again).contains("nothing was restored"), "{}", said(&again));
+    assert!(stderr(&again).contains("nothing was restored"), "{}", stderr(&again));
 
     assert_eq!(init("none", &at("no-such-file")).status.code(), Some(2));
     std::fs::write(&saved, &whole[..whole.len() - 1]).expect("written");
     let cut = init("none", &saved);
     assert_eq!(cut.status.code(), Some(1));
-    assert!(said(&cut).contains("fabric.jsonl: it is truncated"), "{}", said(&cut));
+    assert!(
+        stderr(&cut).contains("fabric.jsonl: it is truncated"),
+        "{}",
+        stderr(&cut)
+    );
     assert!(!dir.path().join("none/node.json").exists());
 }
 
@@ -186,7 +190,7 @@ fn run_uses_flags_saved_by_init() {
     let place = ["--config", &file, "--data", &data];
     let given = ["--listen", "127.0.0.1:1", "--name", "h1", "--api", &taken];
     let made = node(&[&["init"], &place[..], &given[..]].concat());
-    assert_eq!(made.status.code(), Some(0), "{}", said(&made));
+    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     let kept = std::fs::read_to_string(dir.path().join("data/settings.toml")).expect("kept");
     assert!(
         kept.contains("version = 1") && kept.contains("listen = \"127.0.0.1:1\""),
@@ -194,15 +198,15 @@ fn run_uses_flags_saved_by_init() {
     );
     let run = node(&[&["run"], &place[..]].concat());
     assert_eq!(run.status.code(), Some(1));
-    assert!(said(&run).contains(&taken), "{}", said(&run));
+    assert!(stderr(&run).contains(&taken), "{}", stderr(&run));
 
-    let told = |output: &Output| String::from_utf8_lossy(&output.stdout).contains("not what it runs with");
+    let warns = |output: &Output| String::from_utf8_lossy(&output.stdout).contains("not what it runs with");
     assert!(
-        !told(&node(&[&["init"], &place[..], &given[..]].concat())),
+        !warns(&node(&[&["init"], &place[..], &given[..]].concat())),
         "identical flags cause no warning"
     );
     let other = node(&[&["init"], &place[..], &["--name", "h1", "--listen", "127.0.0.1:2"]].concat());
-    assert!(told(&other), "{other:?}");
+    assert!(warns(&other), "{other:?}");
     let after = std::fs::read_to_string(dir.path().join("data/settings.toml")).expect("kept");
     assert_eq!(kept, after);
 }
@@ -246,13 +250,18 @@ fn permission_errors_suggest_running_as_root() {
             .args(flags)
             .args(["--data", &at(data), "--api", &at("api.sock")]);
         let output = process.uid(65534).gid(65534).output().expect("runs");
-        assert_eq!(output.status.code(), Some(77), "{command:?} {data}: {}", said(&output));
-        assert!(
-            said(&output).trim_end().ends_with(": run it as root"),
-            "{}",
-            said(&output)
+        assert_eq!(
+            output.status.code(),
+            Some(77),
+            "{command:?} {data}: {}",
+            stderr(&output)
         );
-        assert_eq!(said(&output).lines().count(), 1, "{}", said(&output));
+        assert!(
+            stderr(&output).trim_end().ends_with(": run it as root"),
+            "{}",
+            stderr(&output)
+        );
+        assert_eq!(stderr(&output).lines().count(), 1, "{}", stderr(&output));
     }
 }
 
@@ -266,10 +275,10 @@ fn missing_subcommand_prints_help_with_api_variable_set() {
             .output()
             .expect("runs");
         assert_eq!(output.status.code(), Some(2));
-        assert!(said(&output).contains("Usage: fabricctl"), "{}", said(&output));
-        assert!(!said(&output).contains("error:"), "{}", said(&output));
+        assert!(stderr(&output).contains("Usage: fabricctl"), "{}", stderr(&output));
+        assert!(!stderr(&output).contains("error:"), "{}", stderr(&output));
         let hidden = |line: &str| line.trim_start().starts_with("man ");
-        assert!(!said(&output).lines().any(hidden), "{}", said(&output));
+        assert!(!stderr(&output).lines().any(hidden), "{}", stderr(&output));
     }
 }
 
@@ -299,7 +308,7 @@ fn closed_stdout_or_stderr_causes_no_panic() {
         let output = command.args(arguments).stdout(closed()).output();
         let output = output.expect("runs");
         assert_eq!(
-            (output.status.code(), said(&output)),
+            (output.status.code(), stderr(&output)),
             (Some(0), String::new()),
             "{program}"
         );
@@ -321,8 +330,8 @@ async fn purge_is_refused_while_daemon_runs() {
     let label = |text: &str| text.parse().expect("a name");
     let made = membership::service::init(&config, label("h1"), label("lab")).await;
     made.expect("made");
-    let nobody = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
-    let running = membership::service::Membership::start(config.clone(), std::sync::Arc::new(nobody)).await;
+    let refuse = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
+    let running = membership::service::Membership::start(config.clone(), std::sync::Arc::new(refuse)).await;
     let running = running.expect("started");
     let (data, socket) = (
         config.data.display().to_string(),
@@ -330,16 +339,16 @@ async fn purge_is_refused_while_daemon_runs() {
     );
     let purge = || node(&["purge", "--data", &data, "--api", &socket]);
     let refused = tokio::task::block_in_place(purge);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(said(&refused).contains("stop it first"), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("stop it first"), "{}", stderr(&refused));
     let own = membership::service::node_of(&config.data).expect("a node").to_string();
     let as_former = || node(&["purge", "--data", &data, "--api", &socket, "--former", &own]);
     let refused = tokio::task::block_in_place(as_former);
-    assert!(said(&refused).contains("stop it first"), "{}", said(&refused));
+    assert!(stderr(&refused).contains("stop it first"), "{}", stderr(&refused));
     running.shutdown().await;
     drop(running);
     let after = tokio::task::block_in_place(purge);
-    assert!(!said(&after).contains("stop it first"), "{}", said(&after));
+    assert!(!stderr(&after).contains("stop it first"), "{}", stderr(&after));
 }
 
 #[test]
@@ -351,9 +360,9 @@ fn purge_former_works_without_data_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let gone = dir.path().join("none").display().to_string();
     let output = node(&["purge", "--data", &gone, "--former", "aaaaaaaaaaaa"]);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(told.contains("nothing of node aaaaaaaaaaaa"), "{told}");
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(stdout.contains("nothing of node aaaaaaaaaaaa"), "{stdout}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -370,8 +379,8 @@ async fn reset_needs_confirmation_and_stopped_daemon() {
     let label = |text: &str| text.parse().expect("a name");
     let made = membership::service::init(&config, label("h1"), label("lab")).await;
     made.expect("made");
-    let nobody = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
-    let running = membership::service::Membership::start(config.clone(), std::sync::Arc::new(nobody)).await;
+    let refuse = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
+    let running = membership::service::Membership::start(config.clone(), std::sync::Arc::new(refuse)).await;
     let running = running.expect("started");
     let data = config.data.display().to_string();
     let reset = |flags: &[&str]| {
@@ -379,23 +388,23 @@ async fn reset_needs_confirmation_and_stopped_daemon() {
         tokio::task::block_in_place(|| node(&line))
     };
     let refused = reset(&["--yes"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(said(&refused).contains("stop it first"), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("stop it first"), "{}", stderr(&refused));
     running.shutdown().await;
     drop(running);
     let unsure = reset(&[]);
-    assert_eq!(unsure.status.code(), Some(1), "{}", said(&unsure));
-    assert!(said(&unsure).contains("--yes"), "{}", said(&unsure));
+    assert_eq!(unsure.status.code(), Some(1), "{}", stderr(&unsure));
+    assert!(stderr(&unsure).contains("--yes"), "{}", stderr(&unsure));
     assert!(config.data.join("node.key").exists());
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only root can purge");
         return;
     }
     let done = reset(&["--yes"]);
-    assert_eq!(done.status.code(), Some(0), "{}", said(&done));
+    assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     let left = std::fs::read_dir(&config.data).expect("there").count();
     assert_eq!(left, 0, "{}", String::from_utf8_lossy(&done.stdout));
     let again = reset(&["--yes"]);
-    assert_eq!(again.status.code(), Some(1), "{}", said(&again));
-    assert!(said(&again).contains("holds no node"), "{}", said(&again));
+    assert_eq!(again.status.code(), Some(1), "{}", stderr(&again));
+    assert!(stderr(&again).contains("holds no node"), "{}", stderr(&again));
 }

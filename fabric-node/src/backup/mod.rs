@@ -19,9 +19,10 @@ use membership::record::Body;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use read::{Backup, BackupError, Saved, read};
+pub use read::{Backup, BackupError, SavedVersion, read};
 pub use write::Writer;
 
+pub use crate::compat::backup::*;
 #[cfg(test)]
 pub(crate) use tests::written as an_example;
 
@@ -30,7 +31,7 @@ pub const FORMAT: u32 = 1;
 
 /// The first line, which describes the backup's origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct Header {
     /// The format of the file.
     #[serde(rename = "fabric_backup")]
     pub format: u32,
@@ -48,7 +49,7 @@ pub struct Head {
 
 /// An object with its versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Line {
+struct ObjectLine {
     domain: String,
     kind: String,
     name: String,
@@ -81,7 +82,7 @@ struct PackageLine {
 /// The last line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Tail {
+struct Trailer {
     objects: u64,
     sha256: String,
 }

@@ -9,7 +9,7 @@ use overlay::manifest;
 use overlay::object::Kind;
 use sha2::{Digest as _, Sha256};
 
-use super::{FORMAT, Head, Line, PackageLine, Tail, Version};
+use super::{FORMAT, Header, ObjectLine, PackageLine, Trailer, Version};
 
 /// Maximum line length in bytes, enough for an object with any realistic number of versions.
 const LINE_MAX: u64 = 16 * 1024 * 1024;
@@ -18,9 +18,9 @@ const LINE_MAX: u64 = 16 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
     /// The backup's origin.
-    pub head: Head,
+    pub head: Header,
     /// The versions, grouped by object.
-    pub versions: Vec<Saved>,
+    pub versions: Vec<SavedVersion>,
     /// The number of objects.
     pub objects: u64,
     /// The packages of its Functions.
@@ -29,7 +29,7 @@ pub struct Backup {
 
 /// A version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Saved {
+pub struct SavedVersion {
     /// The object's domain.
     pub domain: Label,
     /// The object's kind and name.
@@ -93,8 +93,8 @@ pub fn read(mut from: impl BufRead) -> Result<Backup, BackupError> {
         if next.last() != Some(&b'\n') {
             return Err(BackupError::Truncated(lines.len() + packages.len() + 1));
         }
-        if let Ok(tail) = serde_json::from_slice::<Tail>(&next) {
-            check(&tail, digest, lines.len(), &mut from)?;
+        if let Ok(tail) = serde_json::from_slice::<Trailer>(&next) {
+            verify_trailer(&tail, digest, lines.len(), &mut from)?;
             let versions = versions(&lines)?;
             return Ok(Backup {
                 head,
@@ -121,7 +121,7 @@ fn line(from: &mut impl BufRead) -> Result<Vec<u8>, BackupError> {
     Ok(line)
 }
 
-fn head(line: &[u8]) -> Result<Head, BackupError> {
+fn head(line: &[u8]) -> Result<Header, BackupError> {
     let value: serde_json::Value = serde_json::from_slice(line).map_err(|_| BackupError::NotABackup)?;
     let format = value.get("fabric_backup").and_then(serde_json::Value::as_u64);
     match format.map(u32::try_from) {
@@ -134,7 +134,7 @@ fn head(line: &[u8]) -> Result<Head, BackupError> {
 }
 
 /// Checks the trailer's digest and object count, and that no data follows it.
-fn check(tail: &Tail, digest: Sha256, objects: usize, from: &mut impl BufRead) -> Result<(), BackupError> {
+fn verify_trailer(tail: &Trailer, digest: Sha256, objects: usize, from: &mut impl BufRead) -> Result<(), BackupError> {
     let found = data_encoding::HEXLOWER.encode(&digest.finalize());
     let goes_on = !line(from)?.is_empty();
     if found != tail.sha256 || u64::try_from(objects).ok() != Some(tail.objects) || goes_on {
@@ -143,21 +143,21 @@ fn check(tail: &Tail, digest: Sha256, objects: usize, from: &mut impl BufRead) -
     Ok(())
 }
 
-fn versions(lines: &[Vec<u8>]) -> Result<Vec<Saved>, BackupError> {
+fn versions(lines: &[Vec<u8>]) -> Result<Vec<SavedVersion>, BackupError> {
     let mut all = Vec::new();
     for (index, bytes) in lines.iter().enumerate() {
         // Line numbers start at 1, and line 1 is the header.
         let wrong = |why: String| BackupError::Line { line: index + 2, why };
-        let line: Line = serde_json::from_slice(bytes).map_err(|error| wrong(error.to_string()))?;
+        let line: ObjectLine = serde_json::from_slice(bytes).map_err(|error| wrong(error.to_string()))?;
         for version in &line.versions {
-            all.push(saved(&line, version).map_err(wrong)?);
+            all.push(parse_version(&line, version).map_err(wrong)?);
         }
     }
     Ok(all)
 }
 
-fn saved(line: &Line, version: &Version) -> Result<Saved, String> {
-    let Line { domain, kind, name, .. } = line;
+fn parse_version(line: &ObjectLine, version: &Version) -> Result<SavedVersion, String> {
+    let ObjectLine { domain, kind, name, .. } = line;
     let domain: Label = domain.parse().map_err(|error| format!("domain: {error}"))?;
     let body = match (&version.spec, &version.body) {
         (None, body) => body.clone(),
@@ -167,10 +167,10 @@ fn saved(line: &Line, version: &Version) -> Result<Saved, String> {
                 Ok(_) => serde_json::json!({"kind": kind, "domain": domain, "name": name, "spec": spec}),
                 Err(error) => return Err(error.to_string()),
             };
-            Some(encoded(&object.to_string())?)
+            Some(encode_spec(&object.to_string())?)
         }
     };
-    Ok(Saved {
+    Ok(SavedVersion {
         domain,
         key: Key::new(kind, name),
         stamp: Stamp {
@@ -183,7 +183,7 @@ fn saved(line: &Line, version: &Version) -> Result<Saved, String> {
 }
 
 /// Encodes a manifest's spec as a record body.
-fn encoded(manifest: &str) -> Result<Body, String> {
+fn encode_spec(manifest: &str) -> Result<Body, String> {
     let read = manifest::parse("backup", manifest).map_err(|errors| {
         let errors: Vec<String> = errors
             .iter()

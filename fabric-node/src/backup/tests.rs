@@ -7,8 +7,8 @@ use overlay::manifest;
 
 use super::*;
 
-fn head() -> Head {
-    Head {
+fn head() -> Header {
+    Header {
         format: FORMAT,
         cluster: "0".repeat(32),
         cluster_name: "fabric".to_owned(),
@@ -74,7 +74,7 @@ fn backup_round_trips() {
     let wanted: Vec<Intent> = objects().concat();
     assert_eq!(backup.versions.len(), wanted.len());
     for (read, wanted) in backup.versions.iter().zip(wanted) {
-        let Saved {
+        let SavedVersion {
             domain,
             key,
             stamp,

@@ -6,7 +6,7 @@ use overlay::object::{Kind, Spec};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::{Head, Line, PackageLine, Tail, Version};
+use super::{Header, ObjectLine, PackageLine, Trailer, Version};
 
 /// Produces the lines of one backup and accumulates their digest.
 #[derive(Debug, Clone, Default)]
@@ -17,7 +17,7 @@ pub struct Writer {
 
 impl Writer {
     /// The first line.
-    pub fn head(&mut self, head: &Head) -> serde_json::Result<Vec<u8>> {
+    pub fn head(&mut self, head: &Header) -> serde_json::Result<Vec<u8>> {
         self.line(head)
     }
 
@@ -29,7 +29,7 @@ impl Writer {
     ) -> serde_json::Result<Option<Vec<u8>>> {
         let versions: Vec<&Intent> = versions.into_iter().collect();
         let Some(shown) = versions.first() else { return Ok(None) };
-        let line = Line {
+        let line = ObjectLine {
             domain: domain.to_string(),
             kind: shown.key.kind.to_string(),
             name: shown.key.name.to_string(),
@@ -48,7 +48,7 @@ impl Writer {
 
     /// The last line.
     pub fn tail(self) -> serde_json::Result<Vec<u8>> {
-        let tail = Tail {
+        let tail = Trailer {
             objects: self.objects,
             sha256: data_encoding::HEXLOWER.encode(&self.digest.finalize()),
         };

@@ -10,7 +10,7 @@ use fabric_node::exit::Exit;
 async fn main() -> ExitCode {
     let cli = match ctl::args::Cli::parse_qualified(std::env::args_os().collect()) {
         Ok(cli) => cli,
-        Err(error) => ctl::usage::end(&error),
+        Err(error) => ctl::usage::exit_with_usage(&error),
     };
     let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
     let output = cli.output;
@@ -18,7 +18,7 @@ async fn main() -> ExitCode {
         Ok(()) => Exit::Done.into(),
         Err(problem) => {
             // If standard error is closed, there is nowhere to report that.
-            let _closed = err.write_all(problem.told(output).as_bytes());
+            let _closed = err.write_all(problem.formatted(output).as_bytes());
             problem.exit().into()
         }
     }

@@ -9,21 +9,21 @@ use crate::api::types::RemoveQuery;
 use crate::api::types::anchors::{Anchor, Anchors};
 use crate::api::types::error::ApiError;
 use crate::api::types::nodes::NodeRemoved;
-use crate::display::{called, state};
-use crate::reconcile::views::Sight;
+use crate::display::{node_names, peer_state};
+use crate::reconcile::views::ViewReader;
 
 /// Maximum number of a removed host's workloads that the warning names.
 const WORKLOADS_NAMED: usize = 5;
 
 /// The anchors, as known to this node.
-pub(crate) fn list(sight: &Sight) -> Anchors {
-    let list = sight.membership.anchors();
+pub(crate) fn list(view_reader: &ViewReader) -> Anchors {
+    let list = view_reader.membership.anchors();
     let anchors = list.anchors.into_iter().map(|anchor| Anchor {
         name: anchor
             .name
             .map_or_else(|| anchor.id.to_string(), |name| name.to_string()),
         id: anchor.id.to_string(),
-        state: state(anchor.liveness),
+        state: peer_state(anchor.liveness),
         since: anchor.since,
     });
     Anchors {
@@ -34,47 +34,57 @@ pub(crate) fn list(sight: &Sight) -> Anchors {
 }
 
 /// Makes a node an anchor.
-pub(crate) async fn add(sight: &Sight, who: &str) -> Result<Anchors, ApiError> {
-    let added = sight.membership.add_anchor(who).await;
-    added.map_err(|error| refusal(sight, &error))?;
-    Ok(list(sight))
+pub(crate) async fn add(view_reader: &ViewReader, who: &str) -> Result<Anchors, ApiError> {
+    let added = view_reader.membership.add_anchor(who).await;
+    added.map_err(|error| api_error(view_reader, &error))?;
+    Ok(list(view_reader))
 }
 
 /// Makes an anchor an ordinary node.
-pub(crate) async fn remove(sight: &Sight, who: &str) -> Result<Anchors, ApiError> {
-    let dropped = sight.membership.drop_anchor(who).await;
-    dropped.map_err(|error| refusal(sight, &error))?;
-    Ok(list(sight))
+pub(crate) async fn remove(view_reader: &ViewReader, who: &str) -> Result<Anchors, ApiError> {
+    let dropped = view_reader.membership.drop_anchor(who).await;
+    dropped.map_err(|error| api_error(view_reader, &error))?;
+    Ok(list(view_reader))
 }
 
 /// Removes a node.
-pub(crate) async fn remove_node(sight: &Sight, who: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
-    let own = sight.membership.id();
-    if who == own.as_str() || who == sight.name() {
+pub(crate) async fn remove_node(
+    view_reader: &ViewReader,
+    who: &str,
+    ask: RemoveQuery,
+) -> Result<NodeRemoved, ApiError> {
+    let own = view_reader.membership.id();
+    if who == own.as_str() || who == view_reader.node_name() {
         let message = format!("{who} is the local node: to remove it, run `fabric-node leave` on its host");
         return Err(ApiError::refused(message));
     }
-    let (names, before, attached) = (sight.names(), list(sight), attached(sight));
+    let (names, before, attached) = (
+        view_reader.node_names(),
+        list(view_reader),
+        endpoints_by_host(view_reader),
+    );
     let removed = match ask.disown {
-        true => sight.membership.disown_node(who).await,
-        false => sight.membership.remove_node(who).await,
+        true => view_reader.membership.disown_node(who).await,
+        false => view_reader.membership.remove_node(who).await,
     };
-    let removed = removed.map_err(|error| refusal(sight, &error))?;
+    let removed = removed.map_err(|error| api_error(view_reader, &error))?;
     let id = removed.to_string();
-    let was_anchor = is_in(&before, &id);
-    let warnings = cut_off(attached.get(&removed)).into_iter();
+    let was_anchor = is_anchor(&before, &id);
+    let warnings = workloads_warning(attached.get(&removed)).into_iter();
     Ok(NodeRemoved {
         id,
-        name: called(&[removed], &names).concat(),
-        warnings: warnings.chain(was_anchor.then(|| fewer(sight, removed))).collect(),
+        name: node_names(&[removed], &names).concat(),
+        warnings: warnings
+            .chain(was_anchor.then(|| quorum_warning(view_reader, removed)))
+            .collect(),
     })
 }
 
 /// The attached endpoints, by host.
-fn attached(sight: &Sight) -> BTreeMap<NodeId, Vec<String>> {
+fn endpoints_by_host(view_reader: &ViewReader) -> BTreeMap<NodeId, Vec<String>> {
     let mut attached: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-    for domain in sight.domains() {
-        let Some(view) = sight.read(&domain).view else {
+    for domain in view_reader.domains() {
+        let Some(view) = view_reader.read(&domain).view else {
             continue;
         };
         for (name, seen) in &view.endpoints {
@@ -87,7 +97,7 @@ fn attached(sight: &Sight) -> BTreeMap<NodeId, Vec<String>> {
 }
 
 /// The warning that a removed host's workloads have lost connectivity, if it had any.
-fn cut_off(workloads: Option<&Vec<String>>) -> Option<String> {
+fn workloads_warning(workloads: Option<&Vec<String>>) -> Option<String> {
     let workloads = workloads?;
     let named = workloads.iter().take(WORKLOADS_NAMED).map(String::as_str);
     let more = if workloads.len() > WORKLOADS_NAMED { ", …" } else { "" };
@@ -99,14 +109,14 @@ fn cut_off(workloads: Option<&Vec<String>>) -> Option<String> {
     ))
 }
 
-fn is_in(list: &Anchors, id: &str) -> bool {
+fn is_anchor(list: &Anchors, id: &str) -> bool {
     list.anchors.iter().any(|anchor| anchor.id == id)
 }
 
 /// The warning about the remaining quorum after an anchor is removed, with advice.
-fn fewer(sight: &Sight, gone: NodeId) -> String {
-    let Anchors { anchors, majority, .. } = list(sight);
-    let members = sight.membership.members();
+fn quorum_warning(view_reader: &ViewReader, gone: NodeId) -> String {
+    let Anchors { anchors, majority, .. } = list(view_reader);
+    let members = view_reader.membership.members();
     let (left, members) = (anchors.len(), members.iter().filter(|member| member.id != gone).count());
     let then = match &anchors[..] {
         [_] if members == 1 => String::new(),
@@ -121,31 +131,33 @@ fn fewer(sight: &Sight, gone: NodeId) -> String {
 }
 
 /// Removes this node from the cluster.
-pub(crate) async fn leave(sight: &Sight) -> Result<NodeRemoved, ApiError> {
-    let (id, name) = (sight.membership.id().to_string(), sight.name());
-    let (before, attached) = (list(sight), attached(sight));
-    let own = sight.membership.id();
-    let left = sight.membership.leave().await;
-    left.map_err(|error| refusal(sight, &error))?;
-    let warnings = cut_off(attached.get(&own)).into_iter();
-    let was_anchor = is_in(&before, &id);
+pub(crate) async fn leave(view_reader: &ViewReader) -> Result<NodeRemoved, ApiError> {
+    let (id, name) = (view_reader.membership.id().to_string(), view_reader.node_name());
+    let (before, attached) = (list(view_reader), endpoints_by_host(view_reader));
+    let own = view_reader.membership.id();
+    let left = view_reader.membership.leave().await;
+    left.map_err(|error| api_error(view_reader, &error))?;
+    let warnings = workloads_warning(attached.get(&own)).into_iter();
+    let was_anchor = is_anchor(&before, &id);
     Ok(NodeRemoved {
         id,
         name,
-        warnings: warnings.chain(was_anchor.then(|| fewer(sight, own))).collect(),
+        warnings: warnings
+            .chain(was_anchor.then(|| quorum_warning(view_reader, own)))
+            .collect(),
     })
 }
 
 /// Converts a failed configuration change to an API error.
-pub(crate) fn refusal(sight: &Sight, error: &ConfigChangeError) -> ApiError {
+pub(crate) fn api_error(view_reader: &ViewReader, error: &ConfigChangeError) -> ApiError {
     let message = error.to_string();
     match error {
         ConfigChangeError::NotAnchor(anchors) => {
-            let anchors = called(anchors, &sight.names()).join(", ");
+            let anchors = node_names(anchors, &view_reader.node_names()).join(", ");
             ApiError::refused(format!("{message}: run it on the host of {anchors}"))
         }
         ConfigChangeError::Stranded(lost) => {
-            let lost = called(lost, &sight.names()).join(", ");
+            let lost = node_names(lost, &view_reader.node_names()).join(", ");
             ApiError::refused(format!("{message}: {lost}"))
         }
         ConfigChangeError::Illegal(_)

@@ -7,17 +7,17 @@ use super::anchors;
 use super::users::rfc3339;
 use crate::api::types::ca::{Ca, CaRoot, CaRotate, CaStep};
 use crate::api::types::error::ApiError;
-use crate::display::called;
-use crate::reconcile::views::Sight;
+use crate::display::node_names;
+use crate::reconcile::views::ViewReader;
 
 /// The state of the CA, as known to this node.
-pub(crate) fn show(sight: &Sight) -> Result<Ca, ApiError> {
-    let ca = sight.membership.ca();
+pub(crate) fn show(view_reader: &ViewReader) -> Result<Ca, ApiError> {
+    let ca = view_reader.membership.ca();
     let roots: Result<_, PkiError> = ca.roots.iter().map(root).collect();
     Ok(Ca {
         roots: roots.map_err(|error| ApiError::internal(error.to_string()))?,
         nodes: ca.members,
-        pending: called(&ca.pending, &sight.names()),
+        pending: node_names(&ca.pending, &view_reader.node_names()),
     })
 }
 
@@ -34,24 +34,24 @@ fn root(root: &Root) -> Result<CaRoot, PkiError> {
 }
 
 /// Begins, finishes or cancels a rotation, and returns the resulting state.
-pub(crate) async fn rotate(sight: &Sight, asked: &CaRotate) -> Result<Ca, ApiError> {
-    let membership = &sight.membership;
+pub(crate) async fn rotate(view_reader: &ViewReader, asked: &CaRotate) -> Result<Ca, ApiError> {
+    let membership = &view_reader.membership;
     let done = match asked.step {
         CaStep::Begin => membership.rotate_ca().await,
         CaStep::Finish => membership.finish_ca_rotation(asked.force).await.map(drop),
         CaStep::Cancel => membership.cancel_ca_rotation().await.map(drop),
     };
-    done.map_err(|error| refusal(sight, &error))?;
-    show(sight)
+    done.map_err(|error| api_error(view_reader, &error))?;
+    show(view_reader)
 }
 
-fn refusal(sight: &Sight, error: &RotateError) -> ApiError {
+fn api_error(view_reader: &ViewReader, error: &RotateError) -> ApiError {
     let message = error.to_string();
     match error {
-        RotateError::Decree(error) => anchors::refusal(sight, error),
+        RotateError::Decree(error) => anchors::api_error(view_reader, error),
         RotateError::UnderWay | RotateError::NotUnderWay => ApiError::refused(message),
         RotateError::Pending(nodes) => {
-            let names = called(nodes, &sight.names()).join(", ");
+            let names = node_names(nodes, &view_reader.node_names()).join(", ");
             ApiError::refused(format!(
                 "{names} have no certificate from the new root yet: start them, or remove those that are permanently \
                  offline; or finish with --force, and they are cut off until an anchor gives them one when they come \

@@ -2,36 +2,36 @@
 
 use membership::service;
 
-use super::anchors::refusal;
+use super::anchors::api_error;
 use crate::api::types::error::ApiError;
 use crate::api::types::upgrade::{Upgrade, UpgradeNode};
-use crate::display::state;
-use crate::reconcile::views::Sight;
+use crate::display::peer_state;
+use crate::reconcile::views::ViewReader;
 
 /// The wire versions that each node supports, as known to this node.
-pub(crate) fn show(sight: &Sight) -> Upgrade {
-    let service::Upgrade { agreed, next, nodes } = sight.membership.upgrade();
-    let told = |node: service::UpgradeNode| UpgradeNode {
+pub(crate) fn show(view_reader: &ViewReader) -> Upgrade {
+    let service::Upgrade { agreed, next, nodes } = view_reader.membership.upgrade();
+    let to_api = |node: service::UpgradeNode| UpgradeNode {
         id: node.id.to_string(),
         name: node.name.to_string(),
         software: node.software,
         oldest: node.wire.0,
         newest: node.wire.1,
-        state: state(node.liveness),
+        state: peer_state(node.liveness),
         // Obstacles are meaningless if there is no next version.
         obstacle: node.obstacle.filter(|_| next.is_some()),
     };
-    let mut nodes: Vec<UpgradeNode> = nodes.into_iter().map(told).collect();
+    let mut nodes: Vec<UpgradeNode> = nodes.into_iter().map(to_api).collect();
     nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     Upgrade { agreed, next, nodes }
 }
 
 /// Raises the cluster version as far as all members allow.
-pub(crate) async fn finish(sight: &Sight) -> Result<Upgrade, ApiError> {
+pub(crate) async fn finish(view_reader: &ViewReader) -> Result<Upgrade, ApiError> {
     loop {
-        let raised = sight.membership.finish_upgrade().await;
-        raised.map_err(|error| refusal(sight, &error))?;
-        let state = show(sight);
+        let raised = view_reader.membership.finish_upgrade().await;
+        raised.map_err(|error| api_error(view_reader, &error))?;
+        let state = show(view_reader);
         if state
             .next
             .is_none_or(|next| state.nodes.iter().any(|member| member.newest < next))

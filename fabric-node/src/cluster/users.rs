@@ -19,8 +19,8 @@ use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, UserRole};
 use crate::context::Context;
-use crate::display::called;
-use crate::reconcile::views::Sight;
+use crate::display::node_names;
+use crate::reconcile::views::ViewReader;
 use crate::rpc;
 use crate::status::unknown::{REVOKED, USER};
 use crate::wallclock;
@@ -28,11 +28,11 @@ use crate::wallclock;
 /// The cluster version that has roles and these records.
 const SINCE: u16 = 6;
 const DOMAINS_MAX: usize = 64;
-const SPREAD_MAX: Duration = Duration::from_secs(3);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Issues a user certificate. This node must hold the CA key.
 pub(crate) async fn issue(
-    sight: &Sight,
+    view_reader: &ViewReader,
     author: &Author,
     name: &Label,
     request: &UserRequest,
@@ -40,18 +40,18 @@ pub(crate) async fn issue(
     let life = Duration::from_secs(request.ttl_s);
     let role = role(request)?;
     if role.is_some() {
-        require_version(sight)?;
+        require_version(view_reader)?;
     }
-    let issued = sight
+    let issued = view_reader
         .membership
         .issue_with_role((name, role.as_ref()), &request.request, life);
     let issued = issued.map_err(|error| match error {
-        UserError::NotAnchor(anchors) => elsewhere(sight, &anchors),
+        UserError::NotAnchor(anchors) => not_an_anchor(view_reader, &anchors),
         UserError::Invalid(error) => ApiError::bad_request(error.to_string()),
         UserError::Failed(error) => ApiError::internal(error.to_string()),
     })?;
-    if require_version(sight).is_ok() {
-        let expired = records(sight)
+    if require_version(view_reader).is_ok() {
+        let expired = records(view_reader)
             .into_iter()
             .filter(|(_, it)| it.not_after < wallclock::since_epoch())
             .take(BATCH_RECORDS_MAX - 1);
@@ -63,9 +63,9 @@ pub(crate) async fn issue(
                 bytes: issued.certificate.clone(),
             }),
         });
-        sight
+        view_reader
             .membership
-            .write_intent(Scope::System, &sight.author(author), writes)
+            .write_intent(Scope::System, &view_reader.author(author), writes)
             .await?;
     }
     let roots: Result<String, PkiError> = issued.roots.iter().map(|root| to_pem(root)).collect();
@@ -98,8 +98,8 @@ fn role(request: &UserRequest) -> Result<Option<Role>, ApiError> {
     }
 }
 
-pub(crate) fn list(sight: &Sight) -> Vec<UserInfo> {
-    let valid = records(sight)
+pub(crate) fn list(view_reader: &ViewReader) -> Vec<UserInfo> {
+    let valid = records(view_reader)
         .into_iter()
         .filter(|(_, it)| it.not_after >= wallclock::since_epoch());
     let mut users = Vec::from_iter(valid.map(|(_, it)| {
@@ -122,8 +122,8 @@ pub(crate) fn list(sight: &Sight) -> Vec<UserInfo> {
 }
 
 pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
-    let (sight, mut marks) = (&context.sight, Vec::new());
-    require_version(sight)?;
+    let (view_reader, mut marks) = (&context.views, Vec::new());
+    require_version(view_reader)?;
     let mut writes = vec![IntentWrite {
         key: Key::new(REVOKED, name.as_str()),
         body: Some(Body {
@@ -132,24 +132,24 @@ pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> 
         }),
     }];
     writes.extend(
-        records(sight)
+        records(view_reader)
             .into_iter()
             .filter(|(_, it)| it.name == *name)
             .map(|(key, _)| IntentWrite { key, body: None }),
     );
     for batch in writes.chunks(BATCH_RECORDS_MAX) {
         marks.push(
-            sight
+            view_reader
                 .membership
-                .write_intent(Scope::System, &sight.author(author), batch.to_vec())
+                .write_intent(Scope::System, &view_reader.author(author), batch.to_vec())
                 .await?,
         );
     }
     let spread = rpc::confirm(
         context,
         &marks,
-        &sight.names().into_keys().collect(),
-        Instant::now() + SPREAD_MAX,
+        &view_reader.node_names().into_keys().collect(),
+        Instant::now() + PROPAGATION_TIMEOUT,
     )
     .await;
     let late = spread
@@ -165,8 +165,8 @@ pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> 
     })
 }
 
-pub(crate) fn is_revoked(sight: &Sight, name: &Label, certificate: &[u8]) -> bool {
-    sight.membership.read(|replica| {
+pub(crate) fn is_revoked(view_reader: &ViewReader, name: &Label, certificate: &[u8]) -> bool {
+    view_reader.membership.read(|replica| {
         let exists = |key| {
             replica
                 .intent(&Scope::System, &key)
@@ -183,25 +183,25 @@ fn key(certificate: &[u8]) -> Key {
     )
 }
 
-fn records(sight: &Sight) -> Vec<(Key, User)> {
-    sight.membership.read(|replica| {
+fn records(view_reader: &ViewReader) -> Vec<(Key, User)> {
+    view_reader.membership.read(|replica| {
         let all = replica.intents_of(&Scope::System, USER);
         all.filter_map(|(key, it)| Some((key.clone(), User::parse(&it.visible().body.as_ref()?.bytes).ok()?)))
             .collect()
     })
 }
 
-fn require_version(sight: &Sight) -> Result<(), ApiError> {
+fn require_version(view_reader: &ViewReader) -> Result<(), ApiError> {
     let message = || {
         format!("this needs cluster version {SINCE}: upgrade all nodes, then run `fabricctl cluster upgrade --finish`")
     };
-    (sight.membership.upgrade().agreed >= SINCE)
+    (view_reader.membership.upgrade().agreed >= SINCE)
         .then_some(())
         .ok_or_else(|| ApiError::refused(message()))
 }
 
-fn elsewhere(sight: &Sight, anchors: &[NodeId]) -> ApiError {
-    let anchors = called(anchors, &sight.names()).join(", ");
+fn not_an_anchor(view_reader: &ViewReader, anchors: &[NodeId]) -> ApiError {
+    let anchors = node_names(anchors, &view_reader.node_names()).join(", ");
     ApiError::refused(format!(
         "this node does not hold the cluster's CA key: run it on the host of {anchors}"
     ))

@@ -24,20 +24,20 @@ pub struct AddressError {
 /// An advertised address. If it has no port, the port of the listen address applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Reached {
+pub struct AdvertisedAddress {
     ip: IpAddr,
     port: Option<u16>,
 }
 
-impl Reached {
+impl AdvertisedAddress {
     /// The socket address, with `port` as the default port.
     #[must_use]
-    pub fn at(self, port: u16) -> SocketAddr {
+    pub fn with_default_port(self, port: u16) -> SocketAddr {
         SocketAddr::new(self.ip, self.port.unwrap_or(port))
     }
 }
 
-impl FromStr for Reached {
+impl FromStr for AdvertisedAddress {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
@@ -55,7 +55,7 @@ impl FromStr for Reached {
     }
 }
 
-impl TryFrom<String> for Reached {
+impl TryFrom<String> for AdvertisedAddress {
     type Error = AddressError;
 
     fn try_from(text: String) -> Result<Self, AddressError> {
@@ -63,7 +63,7 @@ impl TryFrom<String> for Reached {
     }
 }
 
-impl fmt::Display for Reached {
+impl fmt::Display for AdvertisedAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.port {
             Some(port) => SocketAddr::new(self.ip, port).fmt(f),
@@ -72,7 +72,7 @@ impl fmt::Display for Reached {
     }
 }
 
-impl Serialize for Reached {
+impl Serialize for AdvertisedAddress {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
@@ -86,9 +86,9 @@ impl<const PORT: u16> FromStr for Address<PORT> {
             return Ok(Self((std::net::Ipv6Addr::UNSPECIFIED, port).into()));
         }
         let read = text
-            .parse::<Reached>()
+            .parse::<AdvertisedAddress>()
             .map_err(|error| AddressError { port: PORT, ..error })?;
-        Ok(Self(read.at(PORT)))
+        Ok(Self(read.with_default_port(PORT)))
     }
 }
 
@@ -144,13 +144,16 @@ mod tests {
             ("[2001:db8::1]", "2001:db8::1", "[2001:db8::1]:5"),
             ("[2001:db8::1]:2", "[2001:db8::1]:2", "[2001:db8::1]:2"),
         ] {
-            let read: Reached = text.parse().expect("an address");
+            let read: AdvertisedAddress = text.parse().expect("an address");
             assert_eq!(
-                (read.to_string().as_str(), read.at(5).to_string().as_str()),
+                (
+                    read.to_string().as_str(),
+                    read.with_default_port(5).to_string().as_str()
+                ),
                 (shown, wanted)
             );
             assert_eq!(read.to_string().parse(), Ok(read));
         }
-        assert!("host:1".parse::<Reached>().is_err());
+        assert!("host:1".parse::<AdvertisedAddress>().is_err());
     }
 }

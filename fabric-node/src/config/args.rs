@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use membership::id::{Label, NodeId};
 
 use super::output::Output;
-use super::{API_PORT, Address, Config, Kept, Reached};
+use super::{API_PORT, Address, AdvertisedAddress, Config, SavedFlags};
 
 /// The daemon that runs on every host of a Fabric cluster.
 #[derive(Debug, Parser)]
@@ -180,7 +180,7 @@ pub struct Settings {
 
     /// Address that other nodes connect to; repeat in order of preference [default: address and port of --listen]
     #[arg(long, value_name = "ADDRESS[:PORT]")]
-    pub advertise: Vec<Reached>,
+    pub advertise: Vec<AdvertisedAddress>,
 
     /// Unix socket of the API [default: /run/fabric/api.sock]
     #[arg(long, value_name = "PATH")]
@@ -194,7 +194,7 @@ pub struct Settings {
 impl Settings {
     /// The flags to save for a later `run`. The name is omitted, because it is stored in the node's own record.
     #[must_use]
-    pub fn kept(&self) -> Kept {
+    pub fn to_saved(&self) -> SavedFlags {
         let Self {
             config: _,
             data: _,
@@ -206,7 +206,7 @@ impl Settings {
         } = self;
         // Make the path absolute, because an init system starts `run` in another directory.
         let socket = api.clone().map(without_scheme);
-        Kept {
+        SavedFlags {
             listen: *listen,
             advertise: advertise.clone(),
             socket: socket.map(|path| std::path::absolute(&path).unwrap_or(path)),
@@ -216,7 +216,7 @@ impl Settings {
 
     /// Overrides the configuration with these flags.
     #[must_use]
-    pub fn over(self, mut config: Config) -> Config {
+    pub fn apply_to(self, mut config: Config) -> Config {
         if let Some(data) = self.data {
             config.node.data = data;
         }
@@ -263,7 +263,7 @@ mod tests {
             panic!("not run")
         };
         let file = Config::parse("f".as_ref(), "[node]\nname = \"other\"\n[underlay]\nport = 5\n").expect("valid");
-        let config = settings.over(file);
+        let config = settings.apply_to(file);
         assert_eq!(config.node.data, PathBuf::from("/d"));
         assert_eq!(config.node.name.map(|name| name.to_string()).as_deref(), Some("h1"));
         assert_eq!(config.mesh.listen.to_string(), "192.0.2.1:7790");
@@ -284,7 +284,7 @@ mod tests {
         let Command::Init { settings, .. } = cli.command else {
             panic!("not init")
         };
-        let (kept, config) = (settings.kept(), settings.over(Config::default()));
+        let (kept, config) = (settings.to_saved(), settings.apply_to(Config::default()));
         assert_eq!((kept.listen, kept.https), (Some(config.mesh.listen), config.api.https));
         assert_eq!(kept.advertise, config.mesh.advertise);
         let socket = kept.socket.expect("given");

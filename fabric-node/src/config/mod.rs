@@ -1,14 +1,14 @@
 //! The daemon's configuration: its keys, defaults and error messages. Flags override the TOML file, which overrides the
-//! flags saved by `init` or `join` ([`Kept`]). Nothing here inspects the host; [`resolve`] derives addresses from host
+//! flags saved by `init` or `join` ([`SavedFlags`]). Nothing here inspects the host; [`resolve`] derives addresses from host
 //! properties that the caller passes in.
 
 mod address;
 pub mod args;
 mod discovery;
-mod kept;
 mod keys;
 pub(crate) mod output;
 pub mod resolve;
+mod saved_flags;
 mod spelling;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,10 +20,11 @@ use membership::id::Label;
 use membership::wire::Versions;
 use serde::Deserialize;
 
-pub use address::{Address, Reached};
+pub use crate::compat::config::*;
+pub use address::{Address, AdvertisedAddress};
 pub use discovery::{Discovery, DiscoveryError, Etcd, Server, Tls};
-pub use kept::Kept;
 pub use keys::UnknownKey;
+pub use saved_flags::SavedFlags;
 
 /// UDP port of the mesh.
 pub const MESH_PORT: u16 = 7790;
@@ -108,7 +109,7 @@ pub struct Mesh {
     pub listen: Address,
     /// The addresses that other nodes connect to. The port defaults to that of `listen`.
     #[serde(deserialize_with = "spelling::list")]
-    pub advertise: Vec<Reached>,
+    pub advertise: Vec<AdvertisedAddress>,
 }
 
 /// `[wire]`.
@@ -208,8 +209,8 @@ impl Default for Mesh {
 
 impl Default for Wire {
     fn default() -> Self {
-        let spoken = Versions::SUPPORTED;
-        Self { spoken }
+        let supported = Versions::SUPPORTED;
+        Self { spoken: supported }
     }
 }
 
@@ -310,8 +311,8 @@ impl Config {
             })?,
         };
         let config = Self::parse(path, &text)?;
-        let kept = Kept::read(data.unwrap_or(&config.node.data))?;
-        Ok(kept.beneath(config, &text))
+        let kept = SavedFlags::read(data.unwrap_or(&config.node.data))?;
+        Ok(kept.fill_unset(config, &text))
     }
 
     /// Parses `text`; `path` is used in error messages.
@@ -400,7 +401,7 @@ mod tests {
     fn guide_documents_the_defaults() {
         let guide = include_str!("../../../deploy/guide/hosts.md");
         let config = Config::default();
-        for told in [
+        for expected in [
             format!("UDP {}", config.mesh.listen.0.port()),
             format!("UDP {}", config.underlay.port),
             format!("TCP {API_PORT}"),
@@ -409,7 +410,7 @@ mod tests {
             format!("`{}`", config.node.data.display()),
             format!("`{}/fabric/<node id>/`", config.datapath.bpffs.display()),
         ] {
-            assert!(guide.contains(&told), "{told}");
+            assert!(guide.contains(&expected), "{expected}");
         }
     }
 

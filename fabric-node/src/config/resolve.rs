@@ -102,7 +102,7 @@ impl Config {
                 .mesh
                 .advertise
                 .iter()
-                .map(|address| address.at(listen.port()))
+                .map(|address| address.with_default_port(listen.port()))
                 .collect());
         }
         if !listen.ip().is_unspecified() {

@@ -143,7 +143,7 @@ impl Problem {
     }
 
     /// The problem as an API error. For local problems, the code is derived from the exit status.
-    fn answer(&self) -> ApiError {
+    fn to_api_error(&self) -> ApiError {
         let code = match (self, self.exit()) {
             (Self::Api(error), _) => return error.clone(),
             (_, Exit::Usage) => Code::BadRequest,
@@ -157,15 +157,15 @@ impl Problem {
 
     /// Like [`Self::text`], but in the requested output format.
     #[must_use]
-    pub fn told(&self, output: Output) -> String {
+    pub fn formatted(&self, output: Output) -> String {
         let text = self.text();
         let shown = match output {
             _ if text.is_empty() => None,
             Output::Table | Output::Wide | Output::Name => None,
-            Output::Json => serde_json::to_string_pretty(&self.answer())
+            Output::Json => serde_json::to_string_pretty(&self.to_api_error())
                 .ok()
                 .map(|json| json + "\n"),
-            Output::Yaml => serde_norway::to_string(&self.answer()).ok(),
+            Output::Yaml => serde_norway::to_string(&self.to_api_error()).ok(),
         };
         shown.unwrap_or(text)
     }
@@ -240,13 +240,13 @@ mod tests {
     #[test]
     fn json_and_yaml_errors_use_api_error_format() {
         let refused = Problem::Api(ApiError::refused("no"));
-        let read: ApiError = serde_json::from_str(&refused.told(Output::Json)).expect("JSON");
+        let read: ApiError = serde_json::from_str(&refused.formatted(Output::Json)).expect("JSON");
         assert_eq!(read, ApiError::refused("no"));
-        let read: ApiError = serde_norway::from_str(&Problem::NoDomain.told(Output::Yaml)).expect("YAML");
+        let read: ApiError = serde_norway::from_str(&Problem::NoDomain.formatted(Output::Yaml)).expect("YAML");
         assert_eq!(read, ApiError::bad_request(Problem::NoDomain.to_string()));
-        assert_eq!(Problem::NoDomain.told(Output::Table), Problem::NoDomain.text());
+        assert_eq!(Problem::NoDomain.formatted(Output::Table), Problem::NoDomain.text());
         let closed = Problem::Output(io::ErrorKind::BrokenPipe.into());
-        assert_eq!(closed.told(Output::Json), "");
+        assert_eq!(closed.formatted(Output::Json), "");
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub(crate) mod output;
 // Kept for compatibility with earlier releases.
 pub use self::args::usage;
 
-pub use self::command::run::{leave, node_behind, run};
+pub use self::command::run::{leave, node_id_at_socket, run};
 pub use self::error::Problem;
 pub(crate) use self::output::show::show;
+pub use crate::compat::ctl::*;

@@ -9,7 +9,7 @@ use datapath::{UnderlayMtu, preflight};
 use overlay::name::Mtu;
 use serde::Serialize;
 
-use super::{Failure, begin, chain, host};
+use super::{Failure, error_chain, host, load_config};
 use crate::config::Config;
 use crate::config::args::Settings;
 use crate::config::resolve::Addresses;
@@ -82,7 +82,7 @@ impl Check {
 
 /// Validates everything that `init`, `join` and `run` read from the configuration.
 fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
-    let (config, host) = (begin(settings)?.config, host::read());
+    let (config, host) = (load_config(settings)?.config, host::read());
     let invalid = |message: String| Err(Failure::new(Exit::Usage, message));
     config.discovery.etcd()?;
     for (key, file) in [
@@ -134,7 +134,7 @@ fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
 fn kernel() -> Outcome {
     match preflight::kernel() {
         Ok(release) => Outcome::Ok(format!("Linux {release} with eBPF")),
-        Err(error) => Outcome::Failed(chain(&error)),
+        Err(error) => Outcome::Failed(error_chain(&error)),
     }
 }
 
@@ -159,7 +159,7 @@ fn bpffs(path: &Path) -> Outcome {
             "not mounted: run `mount -t bpf bpf {}`. The daemon tries to mount it, which systemd's sandbox forbids",
             path.display()
         )),
-        Err(error) => Outcome::Failed(chain(&error)),
+        Err(error) => Outcome::Failed(error_chain(&error)),
     }
 }
 
@@ -184,7 +184,7 @@ async fn underlay(config: &Config, addresses: &Addresses) -> Outcome {
             "the MTU is unknown: the tunnel address is on the loopback interface and there is no default route"
                 .to_owned(),
         ),
-        Err(error) => Outcome::Failed(chain(&error)),
+        Err(error) => Outcome::Failed(error_chain(&error)),
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) fn follow(
 ) -> Result<watch::Receiver<Credentials>, PkiError> {
     let mut changes = membership.credentials_changed();
     changes.mark_unchanged();
-    let (sender, receiver) = watch::channel(now(membership)?);
+    let (sender, receiver) = watch::channel(current(membership)?);
     let membership = membership.clone();
     tokio::spawn(async move {
         loop {
@@ -24,7 +24,7 @@ pub(super) fn follow(
                 () = stop.cancelled() => return,
                 changed = changes.changed() => if changed.is_err() { return },
             }
-            match now(&membership) {
+            match current(&membership) {
                 Ok(credentials) => drop(sender.send_replace(credentials)),
                 Err(error) => tracing::error!("the API keeps its previous certificate: {error}"),
             }
@@ -33,7 +33,7 @@ pub(super) fn follow(
     Ok(receiver)
 }
 
-fn now(membership: &Membership) -> Result<Credentials, PkiError> {
+fn current(membership: &Membership) -> Result<Credentials, PkiError> {
     let (tls, roots) = membership.api_tls()?;
     Ok(Credentials {
         tls: Arc::new(tls),

@@ -8,7 +8,7 @@ use crate::config::{Log, LogFormat};
 pub(super) fn start(log: &Log) -> Result<(), String> {
     // netlink_proto warns whenever a dump is abandoned early. quinn_udp warns about unroutable addresses, which already
     // show up as unreachable peers. The operator's directives come last and override these.
-    known(&log.level)?;
+    validate_level(&log.level)?;
     let directives = format!("netlink_proto=error,quinn_udp=error,{}", log.level);
     let filter = EnvFilter::builder()
         .parse(&directives)
@@ -26,7 +26,7 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
 }
 
 /// Checks that each bare word is a level. A misspelt level would be taken as a target and silence everything else.
-fn known(level: &str) -> Result<(), String> {
+fn validate_level(level: &str) -> Result<(), String> {
     let is_level = |word: &str| !word.is_empty() && word.parse::<tracing_subscriber::filter::LevelFilter>().is_ok();
     let mut words = level.split(',').map(str::trim);
     match words.find(|word| !word.contains(['=', '[']) && !is_level(word)) {
@@ -51,10 +51,10 @@ mod tests {
             "warn, quinn=off",
             "info,[span]=debug",
         ] {
-            assert_eq!(known(level), Ok(()), "{level:?}");
+            assert_eq!(validate_level(level), Ok(()), "{level:?}");
         }
         for level in ["inof", "info,membership", "", "info,"] {
-            assert!(known(level).is_err(), "{level:?}");
+            assert!(validate_level(level).is_err(), "{level:?}");
         }
     }
 }

@@ -17,7 +17,7 @@ use membership::token::{Token, TokenTextError};
 
 use crate::config::args::{Cli, Command, Settings};
 use crate::config::resolve::ResolveError;
-use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Kept};
+use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, SavedFlags};
 use crate::exit::Exit;
 
 /// Maximum number of bytes read from standard input for a token.
@@ -46,36 +46,40 @@ pub async fn main(cli: Cli, out: &mut impl Write) -> Result<(), Failure> {
             cluster_name,
             restore,
             settings,
-        } => setup::init(&begin(settings)?, cluster_name, restore.as_deref(), out).await,
-        Command::Join { token, settings } => setup::join(&begin(settings)?, &secret(token)?, out).await,
-        Command::Purge { former, settings } => setup::purge(&begin(settings)?.config, former, out).await,
-        Command::Leave { settings } => setup::leave(&begin(settings)?.config, out).await,
-        Command::Reset { yes, settings } => setup::reset(&begin(settings)?.config, yes, out).await,
-        Command::Run { settings } => run::run(begin(settings)?.config).await,
+        } => setup::init(&load_config(settings)?, cluster_name, restore.as_deref(), out).await,
+        Command::Join { token, settings } => setup::join(&load_config(settings)?, &read_token(token)?, out).await,
+        Command::Purge { former, settings } => setup::purge(&load_config(settings)?.config, former, out).await,
+        Command::Leave { settings } => setup::leave(&load_config(settings)?.config, out).await,
+        Command::Reset { yes, settings } => setup::reset(&load_config(settings)?.config, yes, out).await,
+        Command::Run { settings } => run::run(load_config(settings)?.config).await,
     }
 }
 
 /// The settings of a command.
-struct Told {
+struct LoadedConfig {
     /// The effective configuration: flags override the file, which overrides the saved flags.
     config: Config,
     /// The configuration without this command's flags, as a later `run` would load it.
-    later: Config,
+    without_flags: Config,
     /// The flags to save for a later `run`.
-    flags: Kept,
+    flags: SavedFlags,
 }
 
 /// Loads the configuration and starts logging.
-fn begin(settings: Settings) -> Result<Told, Failure> {
+fn load_config(settings: Settings) -> Result<LoadedConfig, Failure> {
     let later = Config::load(settings.config.as_deref(), settings.data.as_deref())?;
-    let flags = settings.kept();
-    let config = settings.over(later.clone());
+    let flags = settings.to_saved();
+    let config = settings.apply_to(later.clone());
     logs::start(&config.log).map_err(|error| Failure::new(Exit::Usage, error))?;
-    Ok(Told { config, later, flags })
+    Ok(LoadedConfig {
+        config,
+        without_flags: later,
+        flags,
+    })
 }
 
 /// Returns the token, reading it from standard input if it is `-`. Arguments are visible to all users of the host.
-fn secret(token: String) -> Result<String, Failure> {
+fn read_token(token: String) -> Result<String, Failure> {
     if token != "-" {
         return Ok(token);
     }
@@ -127,8 +131,8 @@ impl Failure {
 
     fn datapath(error: datapath::Error) -> Self {
         match is_root() {
-            true => Self::new(Exit::Refused, chain(&error)),
-            false => Self::denied(chain(&error)),
+            true => Self::new(Exit::Refused, error_chain(&error)),
+            false => Self::denied(error_chain(&error)),
         }
     }
 }
@@ -138,7 +142,7 @@ fn is_root() -> bool {
 }
 
 /// Formats an error with its chain of causes.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -27,32 +27,32 @@ use crate::api::types::{
     UserRequest, UserRevoked,
 };
 use crate::cluster::{anchors, ca, upgrade, users};
-use crate::display::called;
+use crate::display::node_names;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{attach, detach};
 use crate::function;
 use crate::gateway;
-use crate::metrics::{Said, Work};
+use crate::metrics::{Scrape, WorkMetrics};
 use crate::objects::store::ObjectStore;
 use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
 use crate::observe::{self, Agent};
 use crate::reconcile::Handle;
 use crate::reconcile::gateways::reports;
-use crate::reconcile::views::Sight;
+use crate::reconcile::views::ViewReader;
 use crate::status::sources::StatusSources;
 use crate::status::{quarantined, report};
 
 /// The running node.
 #[derive(Debug)]
 pub(super) struct Node {
-    pub(super) sight: Sight,
+    pub(super) views: ViewReader,
     pub(super) reconcile: Handle,
     pub(super) objects: ObjectStore,
     pub(super) endpoints: Arc<LocalEndpoints>,
     pub(super) status: Arc<StatusSources>,
     pub(super) agent: Arc<Agent>,
     /// The reconciler's metrics.
-    pub(super) work: Work,
+    pub(super) work: WorkMetrics,
 }
 
 #[async_trait]
@@ -64,9 +64,9 @@ impl Backend for Node {
 
     async fn identity(&self) -> Result<NodeIdentity, ApiError> {
         Ok(NodeIdentity {
-            id: self.sight.membership.id().to_string(),
-            name: self.sight.name(),
-            cluster_version: Some(self.sight.membership.upgrade().agreed),
+            id: self.views.membership.id().to_string(),
+            name: self.views.node_name(),
+            cluster_version: Some(self.views.membership.upgrade().agreed),
         })
     }
 
@@ -80,11 +80,11 @@ impl Backend for Node {
 
     async fn metrics(&self) -> Result<String, ApiError> {
         let (status, drops) = (self.status().await?, self.drops().await?);
-        let said = Said {
+        let scrape = Scrape {
             status,
             drops,
             peers: report::all_peers(&self.status),
-            records: self.sight.records(),
+            records: self.views.record_counts(),
             steps: self.reconcile.with_datapath(|it| it.steps()).await?,
             gateways: reports(&self.reconcile.directory),
             edges: self
@@ -96,7 +96,8 @@ impl Backend for Node {
                 .map(|(name, it)| (name.clone(), it.edge.clone()))
                 .collect(),
         };
-        said.text(&self.work)
+        scrape
+            .text(&self.work)
             .map_err(|error| ApiError::internal(error.to_string()))
     }
 
@@ -126,14 +127,14 @@ impl Backend for Node {
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
         let mut objects = read::list(&self.objects, kind, domain)?;
         gateway::status::complete(&self.objects.context, kind, &mut objects).await;
-        function::status::complete(&self.objects.context, kind, &mut objects).await;
+        function::status::add_step_status(&self.objects.context, kind, &mut objects).await;
         Ok(objects)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
         gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
-        function::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
+        function::status::add_step_status(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
         Ok(object)
     }
 
@@ -151,7 +152,7 @@ impl Backend for Node {
         let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
         let mut cut = Flows::default();
         for (domain, writes) in unwritten {
-            observe::what_if::cut(&self.agent, &domain, writes, &mut cut).await?;
+            observe::what_if::add_broken_connections(&self.agent, &domain, writes, &mut cut).await?;
         }
         Ok(Applied {
             cut: Some(cut).filter(|it| *it != Flows::default()),
@@ -188,11 +189,11 @@ impl Backend for Node {
         ask: DeleteQuery,
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError> {
-        let object = delete::Named { kind, domain, name };
+        let object = delete::ObjectRef { kind, domain, name };
         let (mut deleted, unwritten) = delete::delete(&self.objects, author, &object, ask, only_if).await?;
         if ask.connections && !unwritten.is_empty() {
             let (writes, mut cut) = (unwritten.into_iter().map(|key| (key, None)).collect(), Flows::default());
-            observe::what_if::cut(&self.agent, domain, writes, &mut cut).await?;
+            observe::what_if::add_broken_connections(&self.agent, domain, writes, &mut cut).await?;
             deleted.cut = Some(cut).filter(|it| *it != Flows::default());
         }
         Ok(deleted)
@@ -205,11 +206,11 @@ impl Backend for Node {
         name: Option<&Label>,
         limit: usize,
     ) -> Result<History, ApiError> {
-        history::history(&self.sight, domain, (kind, name), limit).await
+        history::history(&self.views, domain, (kind, name), limit).await
     }
 
     async fn diff(&self, domain: &Label, at: Moment) -> Result<Diff, ApiError> {
-        history::diff(&self.sight, domain, &at).await
+        history::diff(&self.views, domain, &at).await
     }
 
     async fn rollback(
@@ -223,7 +224,7 @@ impl Backend for Node {
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        backup::backup(&self.sight, &self.objects.context.packages)
+        backup::backup(&self.views, &self.objects.context.packages)
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
@@ -264,37 +265,37 @@ impl Backend for Node {
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError> {
         let ttl = std::time::Duration::from_secs(request.ttl_s);
         tracing::info!(author = %author, uses = request.uses, ttl_s = request.ttl_s, "a join token is made");
-        let made = self.sight.membership.create_token(request.uses, ttl).await;
-        let token = made.map_err(|error| no_token(&error, &self.sight.names()))?;
+        let made = self.views.membership.create_token(request.uses, ttl).await;
+        let token = made.map_err(|error| token_error(&error, &self.views.node_names()))?;
         Ok(Token { token })
     }
 
     async fn anchors(&self) -> Result<Anchors, ApiError> {
-        Ok(anchors::list(&self.sight))
+        Ok(anchors::list(&self.views))
     }
 
     async fn add_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
         tracing::info!(%author, node, "add an anchor");
-        anchors::add(&self.sight, node).await
+        anchors::add(&self.views, node).await
     }
 
     async fn drop_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
         tracing::info!(%author, node, "remove an anchor");
-        anchors::remove(&self.sight, node).await
+        anchors::remove(&self.views, node).await
     }
 
     async fn ca(&self) -> Result<Ca, ApiError> {
-        ca::show(&self.sight)
+        ca::show(&self.views)
     }
 
     async fn rotate_ca(&self, author: &Author, asked: CaRotate) -> Result<Ca, ApiError> {
         tracing::info!(%author, step = ?asked.step, force = asked.force, "rotate the CA");
-        ca::rotate(&self.sight, &asked).await
+        ca::rotate(&self.views, &asked).await
     }
 
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, node, disown = ask.disown, "remove a node");
-        anchors::remove_node(&self.sight, node, ask).await
+        anchors::remove_node(&self.views, node, ask).await
     }
 
     async fn drain(&self, author: &Author, node: &str, drained: bool) -> Result<NodeDrained, ApiError> {
@@ -304,7 +305,7 @@ impl Backend for Node {
 
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, "leave the cluster");
-        anchors::leave(&self.sight).await
+        anchors::leave(&self.views).await
     }
 
     async fn quarantine(&self) -> Result<Vec<Quarantined>, ApiError> {
@@ -317,16 +318,16 @@ impl Backend for Node {
     }
 
     async fn upgrade(&self) -> Result<Upgrade, ApiError> {
-        Ok(upgrade::show(&self.sight))
+        Ok(upgrade::show(&self.views))
     }
 
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError> {
         tracing::info!(%author, "agree on the next wire version");
-        upgrade::finish(&self.sight).await
+        upgrade::finish(&self.views).await
     }
 
     fn users(&self) -> Vec<UserInfo> {
-        users::list(&self.sight)
+        users::list(&self.views)
     }
 
     async fn revoke(&self, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {
@@ -335,7 +336,7 @@ impl Backend for Node {
     }
 
     fn is_revoked(&self, name: &Label, certificate: &[u8]) -> bool {
-        users::is_revoked(&self.sight, name, certificate)
+        users::is_revoked(&self.views, name, certificate)
     }
 
     fn progress(&self, id: u32) -> Progress {
@@ -343,16 +344,16 @@ impl Backend for Node {
     }
 
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError> {
-        let made = users::issue(&self.sight, author, name, &request).await?;
+        let made = users::issue(&self.views, author, name, &request).await?;
         tracing::info!(%author, user = %name, until = %made.not_after, "a user's certificate was made");
         Ok(made)
     }
 }
 
-fn no_token(error: &TokenError, names: &BTreeMap<NodeId, Label>) -> ApiError {
+fn token_error(error: &TokenError, names: &BTreeMap<NodeId, Label>) -> ApiError {
     match error {
         TokenError::NotAnchor(anchors) => {
-            let anchors = called(anchors, names).join(", ");
+            let anchors = node_names(anchors, names).join(", ");
             ApiError::refused(format!("{error}: run it on the host of {anchors}"))
         }
         TokenError::NoKey => ApiError::try_again(error.to_string()),
@@ -369,7 +370,7 @@ mod tests {
     fn token_error_names_the_anchors() {
         let (known, unknown) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
         let names = [(known, "h1".parse().expect("a label"))].into();
-        let error = no_token(&TokenError::NotAnchor(vec![known, unknown]), &names);
+        let error = token_error(&TokenError::NotAnchor(vec![known, unknown]), &names);
         assert_eq!(
             error.message,
             format!("only an anchor can make tokens: run it on the host of h1, {unknown}")

@@ -7,12 +7,12 @@ use sd_notify::NotifyState;
 
 /// Reports that the node is forwarding and serving the API.
 pub(super) fn ready() {
-    tell(&[NotifyState::Ready]);
+    send(&[NotifyState::Ready]);
 }
 
 /// Reports that the node is shutting down.
 pub(super) fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    send(&[NotifyState::Stopping]);
 }
 
 /// If systemd's watchdog is enabled, pings it periodically, provided that `alive` returns true within half the watchdog
@@ -26,12 +26,12 @@ pub(super) async fn watchdog<F: Future<Output = bool>>(alive: impl Fn() -> F) {
     loop {
         tick.tick().await;
         if tokio::time::timeout(allowed / 2, alive()).await == Ok(true) {
-            tell(&[NotifyState::Watchdog]);
+            send(&[NotifyState::Watchdog]);
         }
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn send(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify systemd");
     }

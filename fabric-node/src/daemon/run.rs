@@ -32,7 +32,7 @@ use crate::endpoint::local::LocalEndpoints;
 use crate::exit::Exit;
 use crate::function::fetch;
 use crate::gateway;
-use crate::metrics::Work;
+use crate::metrics::WorkMetrics;
 use crate::objects::containers;
 use crate::objects::store::ObjectStore;
 use crate::observe::Agent;
@@ -40,15 +40,15 @@ use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
 use crate::reconcile::announce::Announcer;
 use crate::reconcile::quarantine::Quarantine;
-use crate::reconcile::views::Sight;
+use crate::reconcile::views::ViewReader;
 use crate::reconcile::{Handle, Reconciler, paths};
 use crate::rpc;
 use crate::services;
 use crate::status::sources::StatusSources;
-use crate::write_lock::Turns;
+use crate::write_lock::WriteLock;
 
 /// How long startup waits for the stored state to be applied to the datapath.
-const FIRST_PASS_MAX: Duration = Duration::from_secs(60);
+const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until SIGTERM or SIGINT.
 pub(super) async fn run(config: Config) -> Result<(), Failure> {
@@ -62,7 +62,7 @@ pub(super) async fn run(config: Config) -> Result<(), Failure> {
         () = stop_signal(&mut signals) => Ok(None),
     };
     let ended = match started {
-        Ok(Some(running)) => running.until(&config, &mut signals).await,
+        Ok(Some(running)) => running.run_until_stopped(&config, &mut signals).await,
         Ok(None) => {
             tracing::info!("stopped before it was up");
             Ok(Stop::Signal)
@@ -90,14 +90,14 @@ enum Stop {
 
 /// The tasks and handles of a running daemon.
 struct Running {
-    used: Vec<IpAddr>,
+    addresses_in_use: Vec<IpAddr>,
     membership: Membership,
     reconcile: Handle,
-    reconciler: Part,
-    claims: Part,
-    services: Part,
-    gateways: Part,
-    server: Part,
+    reconciler: SupervisedTask,
+    claims: SupervisedTask,
+    services: SupervisedTask,
+    gateways: SupervisedTask,
+    server: SupervisedTask,
     stop_server: CancellationToken,
     stop_reconciler: CancellationToken,
     stop_timeout: Duration,
@@ -162,24 +162,24 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         .map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
-    let (wish, paths) = paths::start(prober, stop_reconciler.clone());
-    let sight = Sight::new(membership.clone());
-    let (port, work) = (config.underlay.port, Work::default());
+    let (targets, paths) = paths::start(prober, stop_reconciler.clone());
+    let sight = ViewReader::new(membership.clone());
+    let (port, work) = (config.underlay.port, WorkMetrics::default());
     let quarantine = Quarantine::open(&config.node.data);
     let (reconciler, reconcile) = Reconciler::new(
         sight.clone(),
         membership.clone(),
-        (datapath, wish, Announcer::new(sender.clone())),
+        (datapath, targets, Announcer::new(sender.clone())),
         addresses.clone(),
         port,
         (work.clone(), quarantine.clone()),
     );
-    tokio::spawn(reconcile.clone().follow_paths(paths.clone(), membership.clone()));
+    tokio::spawn(reconcile.clone().watch_paths(paths.clone(), membership.clone()));
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
     let context = context.get_or_init(|| Context {
         membership: membership.clone(),
-        sight: sight.clone(),
+        views: sight.clone(),
         reconcile: reconcile.clone(),
         packages,
     });
@@ -190,7 +190,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     );
     let status = Arc::new(StatusSources {
         membership: membership.clone(),
-        sight: sight.clone(),
+        views: sight.clone(),
         reconcile: reconcile.clone(),
         paths,
         addresses,
@@ -206,30 +206,30 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             .clone()
             .run_until_cancelled_owned(agent.clone().expire_sessions()),
     );
-    let writes = Arc::new(Turns::default());
+    let writes = Arc::new(WriteLock::default());
     let node = Node {
         objects: ObjectStore {
             membership: membership.clone(),
-            sight: sight.clone(),
+            views: sight.clone(),
             context: context.clone(),
             writes: writes.clone(),
             progress: Default::default(),
         },
         endpoints: Arc::new(LocalEndpoints {
             membership: membership.clone(),
-            sight: sight.clone(),
+            views: sight.clone(),
             context: context.clone(),
             writes,
             quarantine: quarantine.clone(),
         }),
         status,
         agent: agent.clone(),
-        sight,
+        views: sight,
         reconcile: reconcile.clone(),
         work,
     };
     let reconciler = tokio::spawn(reconciler.run(stop_reconciler.clone()));
-    first_pass(&reconcile).await;
+    wait_for_first_pass(&reconcile).await;
     if let Some((events, path)) = events.zip(config.flow_log.path.clone()) {
         let log = FlowLog::new(
             agent.clone(),
@@ -273,14 +273,14 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let server = tokio::spawn(serve_all(unix, https, (router, changes), refusals, stop_server.clone()));
     let stop_timeout = config.node.stop_timeout;
     Ok(Running {
-        used,
+        addresses_in_use: used,
         membership,
         reconcile,
-        reconciler: Part::new("the reconcile task", reconciler),
-        claims: Part::new("the address release task", claims),
-        services: Part::new("DHCP and DNS", services),
-        gateways: Part::new("the gateway task", gateways),
-        server: Part::new("the API", server),
+        reconciler: SupervisedTask::new("the reconcile task", reconciler),
+        claims: SupervisedTask::new("the address release task", claims),
+        services: SupervisedTask::new("DHCP and DNS", services),
+        gateways: SupervisedTask::new("the gateway task", gateways),
+        server: SupervisedTask::new("the API", server),
         stop_server,
         stop_reconciler,
         stop_timeout,
@@ -294,7 +294,7 @@ fn discover(
     addresses: &Addresses,
     stop: CancellationToken,
 ) -> watch::Receiver<Vec<Alarm>> {
-    let own = discovery::Own {
+    let own = discovery::Registration {
         cluster: membership.cluster().id,
         node: membership.id(),
         addresses: addresses.advertise.clone(),
@@ -324,9 +324,9 @@ async fn serve_all(
 }
 
 /// Waits until the stored state is applied, so that the node does not report readiness earlier.
-async fn first_pass(reconcile: &Handle) {
-    let mut force = reconcile.force();
-    if tokio::time::timeout(FIRST_PASS_MAX, force.wait_for(|force| force.started))
+async fn wait_for_first_pass(reconcile: &Handle) {
+    let mut applied = reconcile.applied();
+    if tokio::time::timeout(FIRST_PASS_TIMEOUT, applied.wait_for(|applied| applied.started))
         .await
         .is_err()
     {
@@ -336,7 +336,7 @@ async fn first_pass(reconcile: &Handle) {
 
 impl Running {
     /// Runs until a signal or an address change, then shuts down. Fails if a task ends unexpectedly.
-    async fn until(mut self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
+    async fn run_until_stopped(mut self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
         let reconcile = self.reconcile.clone();
         let watchdog = tokio::spawn(notify::watchdog(move || {
             let reconcile = reconcile.clone();
@@ -346,7 +346,7 @@ impl Running {
         tracing::info!(node = %self.membership.id(), "ready");
         let ended = tokio::select! {
             () = stop_signal(signals) => Ok(Stop::Signal),
-            () = renumber::changed(config, &self.used) => Ok(Stop::Renumbered),
+            () = renumber::changed(config, &self.addresses_in_use) => Ok(Stop::Renumbered),
             why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
@@ -383,12 +383,12 @@ impl Running {
 }
 
 /// A task that should run as long as the node does. Guards against polling its handle after completion.
-struct Part {
+struct SupervisedTask {
     name: &'static str,
     task: Option<JoinHandle<()>>,
 }
 
-impl Part {
+impl SupervisedTask {
     fn new(name: &'static str, task: JoinHandle<()>) -> Self {
         let task = Some(task);
         Self { name, task }
@@ -467,14 +467,14 @@ mod tests {
 
     #[tokio::test]
     async fn finished_task_can_be_awaited_again() {
-        let mut part = Part::new("a part", tokio::spawn(async {}));
+        let mut part = SupervisedTask::new("a part", tokio::spawn(async {}));
         assert_eq!(part.ended().await, "a part stopped unexpectedly");
         assert!(part.ends_within(Duration::ZERO).await, "it has ended");
     }
 
     #[tokio::test]
     async fn panicked_task_is_reported_and_can_be_awaited_again() {
-        let mut part = Part::new("a part", tokio::spawn(async { panic!("on purpose") }));
+        let mut part = SupervisedTask::new("a part", tokio::spawn(async { panic!("on purpose") }));
         let why = part.ended().await;
         assert!(why.contains("a part ended") && why.contains("panicked"), "{why}");
         assert!(part.ends_within(Duration::ZERO).await, "it has ended");
@@ -482,7 +482,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiting_for_stuck_task_times_out() {
-        let mut part = Part::new("a part", tokio::spawn(std::future::pending()));
+        let mut part = SupervisedTask::new("a part", tokio::spawn(std::future::pending()));
         assert!(!part.ends_within(Duration::from_secs(5)).await);
     }
 }

@@ -9,28 +9,28 @@ use membership::service::{self, DataDirLock, Outcome, Restored, SetupError, Star
 use membership::token::{Token, TokenTextError};
 use overlay::object::{Kind, Spec};
 
-use super::{Failure, Told, host};
-use crate::backup::{self, Backup, Head, Saved};
-use crate::config::{Config, DEFAULT_FILE, Etcd, Kept};
+use super::{Failure, LoadedConfig, host};
+use crate::backup::{self, Backup, Header, SavedVersion};
+use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
 use crate::exit::Exit;
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::{ctl, discovery};
 
 /// The default cluster name.
-const CLUSTER_NAME: &str = "fabric";
+const DEFAULT_CLUSTER_NAME: &str = "fabric";
 
 /// Creates a cluster, optionally with the objects of a backup.
 pub(super) async fn init(
-    told: &Told,
+    loaded: &LoadedConfig,
     cluster_name: Option<Label>,
     restore: Option<&Path>,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let host = host::read();
-    let name = told.config.node_name(&host)?;
-    let config = membership_config(&told.config, &host)?;
-    let backup = restore.map(read).transpose()?;
+    let name = loaded.config.node_name(&host)?;
+    let config = membership_config(&loaded.config, &host)?;
+    let backup = restore.map(read_backup).transpose()?;
     if let Some(required) = backup
         .as_ref()
         .and_then(required_version)
@@ -39,7 +39,9 @@ pub(super) async fn init(
         let message = format!("the backup needs cluster version {required}: raise or remove `max` under [wire]");
         return Err(Failure::new(Exit::Usage, message));
     }
-    let named = backup.as_ref().map_or(CLUSTER_NAME, |backup| &backup.head.cluster_name);
+    let named = backup
+        .as_ref()
+        .map_or(DEFAULT_CLUSTER_NAME, |backup| &backup.head.cluster_name);
     let named = named
         .parse()
         .map_err(|error: IdError| Failure::new(Exit::Refused, format!("the cluster's name: {error}")));
@@ -48,15 +50,15 @@ pub(super) async fn init(
         None => service::init(&config, name, cluster_name).await?,
         Some(backup) => service::init_from(&config, name, cluster_name, restored(backup)).await?,
     };
-    tell(out, &outcome, "made cluster")?;
+    print_outcome(out, &outcome, "made cluster")?;
     if let Some(backup) = &backup {
-        let packages = Packages::in_data_directory(&told.config.node.data);
+        let packages = Packages::in_data_directory(&loaded.config.node.data);
         backup
             .packages
             .iter()
             .try_for_each(|it| packages.put(it))
             .map_err(|error| Failure::io(&error, format!("cannot restore the function packages: {error}")))?;
-        let Head {
+        let Header {
             cluster,
             cluster_name,
             taken,
@@ -70,11 +72,11 @@ pub(super) async fn init(
     }
     let next =
         "start the node (`systemctl start fabric-node`), then make tokens for others with `fabricctl token create`";
-    remember(told, &outcome, next, out)
+    save_flags(loaded, &outcome, next, out)
 }
 
 /// Reads and verifies a backup file.
-fn read(file: &Path) -> Result<Backup, Failure> {
+fn read_backup(file: &Path) -> Result<Backup, Failure> {
     let wrong = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let opened = File::open(file).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Failure::new(Exit::Usage, wrong(&error)),
@@ -85,7 +87,7 @@ fn read(file: &Path) -> Result<Backup, Failure> {
 
 /// The lowest cluster version that can hold the objects of a backup.
 fn required_version(backup: &Backup) -> Option<u16> {
-    let spec = |saved: &Saved| Spec::decode(Kind::of_key(&saved.key)?.0, saved.body.as_ref()?).ok();
+    let spec = |saved: &SavedVersion| Spec::decode(Kind::of_key(&saved.key)?.0, saved.body.as_ref()?).ok();
     backup
         .versions
         .iter()
@@ -95,8 +97,8 @@ fn required_version(backup: &Backup) -> Option<u16> {
 }
 
 fn restored(backup: &Backup) -> Vec<Restored> {
-    let restored = |saved: &Saved| {
-        let Saved {
+    let restored = |saved: &SavedVersion| {
+        let SavedVersion {
             domain,
             key,
             stamp,
@@ -115,27 +117,27 @@ fn restored(backup: &Backup) -> Vec<Restored> {
 }
 
 /// Joins a cluster.
-pub(super) async fn join(told: &Told, token: &str, out: &mut impl Write) -> Result<(), Failure> {
+pub(super) async fn join(loaded: &LoadedConfig, token: &str, out: &mut impl Write) -> Result<(), Failure> {
     let known: Token = token
         .parse()
         .map_err(|error: TokenTextError| SetupError::BadToken(error.to_string()))?;
     let host = host::read();
-    let name = told.config.node_name(&host)?;
-    let etcd = told.config.discovery.etcd()?;
-    let config = membership_config(&told.config, &host)?;
+    let name = loaded.config.node_name(&host)?;
+    let etcd = loaded.config.discovery.etcd()?;
+    let config = membership_config(&loaded.config, &host)?;
     let outcome = match (service::join(&config, name.clone(), token).await, etcd) {
         (Err(error @ (SetupError::Unreachable(_) | SetupError::Stranger(_))), Some(etcd)) => {
-            join_by(&etcd, &config, name, known, error).await?
+            join_via_etcd(&etcd, &config, name, known, error).await?
         }
         (outcome, _) => outcome?,
     };
-    tell(out, &outcome, "joined cluster")?;
-    remember(told, &outcome, "start the node (`systemctl start fabric-node`)", out)
+    print_outcome(out, &outcome, "joined cluster")?;
+    save_flags(loaded, &outcome, "start the node (`systemctl start fabric-node`)", out)
 }
 
 /// Looks up the anchor's current address in etcd and retries the join there. Used if the address in the token is
 /// unreachable or belongs to a different node.
-async fn join_by(
+async fn join_via_etcd(
     etcd: &Etcd,
     config: &service::Config,
     name: Label,
@@ -152,10 +154,10 @@ async fn join_by(
 }
 
 /// Saves the flags for `run`. An existing node keeps its settings, and the user is warned if the flags differ.
-fn remember(told: &Told, outcome: &Outcome, next: &str, out: &mut impl Write) -> Result<(), Failure> {
+fn save_flags(loaded: &LoadedConfig, outcome: &Outcome, next: &str, out: &mut impl Write) -> Result<(), Failure> {
     match outcome {
         Outcome::Made { .. } => {
-            told.flags.write(&told.config.node.data).map_err(|error| {
+            loaded.flags.write(&loaded.config.node.data).map_err(|error| {
                 let message = format!(
                     "the node was made, but the flags could not be kept for `run`: {error}; set them in {DEFAULT_FILE}"
                 );
@@ -163,7 +165,9 @@ fn remember(told: &Told, outcome: &Outcome, next: &str, out: &mut impl Write) ->
             })?;
             writeln!(out, "next: {next}")?;
         }
-        Outcome::Already { .. } if told.config.mesh != told.later.mesh || told.config.api != told.later.api => {
+        Outcome::Already { .. }
+            if loaded.config.mesh != loaded.without_flags.mesh || loaded.config.api != loaded.without_flags.api =>
+        {
             writeln!(
                 out,
                 "the flags given here are not what it runs with: to change that, set them in {DEFAULT_FILE}"
@@ -183,16 +187,16 @@ pub(super) async fn purge(config: &Config, former: Option<NodeId>, out: &mut imp
         return purge_kernel(config, former, out).await;
     }
     let node = own?;
-    let _alone = hold(&config.node.data)?;
+    let _alone = lock_store(&config.node.data)?;
     purge_kernel(config, node, out).await
 }
 
 /// Asks the running daemon to remove its node from the cluster.
 pub(super) async fn leave(config: &Config, out: &mut impl Write) -> Result<(), Failure> {
-    let told = |problem: ctl::Problem| Failure::new(problem.exit(), problem.to_string());
+    let to_failure = |problem: ctl::Problem| Failure::new(problem.exit(), problem.to_string());
     let (data, socket) = (&config.node.data, &config.api.socket);
     let node = node_of(data)?;
-    let runs = ctl::node_behind(socket).await.map_err(told)?;
+    let runs = ctl::node_id_at_socket(socket).await.map_err(to_failure)?;
     if runs != node.to_string() {
         let message = format!(
             "{} holds node {node}, but the daemon behind {} is node {runs}: give --data and the configuration of the node that \
@@ -202,7 +206,7 @@ pub(super) async fn leave(config: &Config, out: &mut impl Write) -> Result<(), F
         );
         return Err(Failure::new(Exit::Refused, message));
     }
-    let left = ctl::leave(socket).await.map_err(told)?;
+    let left = ctl::leave(socket).await.map_err(to_failure)?;
     writeln!(out, "node {} ({}) is out of the cluster", left.name, left.id)?;
     for warning in &left.warnings {
         writeln!(out, "warning: {warning}")?;
@@ -218,7 +222,7 @@ pub(super) async fn leave(config: &Config, out: &mut impl Write) -> Result<(), F
 pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> Result<(), Failure> {
     let data = &config.node.data;
     let node = node_of(data)?;
-    let alone = hold(data)?;
+    let alone = lock_store(data)?;
     if !yes {
         let message = format!(
             "{} holds node {node}: its key and its records would be deleted permanently; confirm with --yes",
@@ -228,14 +232,14 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     }
     purge_kernel(config, node, out).await?;
     service::delete_node(data, alone)?;
-    quarantine::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
-    Kept::forget(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
+    quarantine::remove_files(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
+    SavedFlags::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;
     Ok(())
 }
 
 /// Locks the store. A daemon opens it before touching the kernel, so none runs or can start while the lock is held.
-fn hold(data: &Path) -> Result<DataDirLock, Failure> {
+fn lock_store(data: &Path) -> Result<DataDirLock, Failure> {
     service::lock_data_dir(data).map_err(|error| match error {
         StartError::InUse(data) => {
             let message = format!("the daemon of {} runs: stop it first", data.display());
@@ -288,7 +292,7 @@ pub(super) fn membership_config(
     })
 }
 
-fn tell(out: &mut impl Write, outcome: &Outcome, made: &str) -> io::Result<()> {
+fn print_outcome(out: &mut impl Write, outcome: &Outcome, made: &str) -> io::Result<()> {
     match outcome {
         Outcome::Made { node, cluster } => writeln!(out, "{made} {} ({}) as node {node}", cluster.name, cluster.id),
         Outcome::Already { node, cluster } => {

@@ -4,29 +4,29 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-const WAIT_MIN: Duration = Duration::from_secs(2);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A session that lasts this long resets the backoff.
-const SETTLED: Duration = Duration::from_secs(60);
+const STABLE_SESSION: Duration = Duration::from_secs(60);
 /// Minimum interval between two warnings in the log.
-const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The state of this node's attempts to connect to etcd.
 #[derive(Debug)]
 pub(super) struct Attempts {
     /// The last error of each server.
-    servers: Vec<String>,
+    errors: Vec<String>,
     next: usize,
     /// Consecutive failures.
     failures: usize,
     /// The start of the current session, if there is one.
-    stands: Option<Instant>,
+    connected_since: Option<Instant>,
     logged: Option<Instant>,
 }
 
 /// What to do after a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Failed {
+pub(super) struct Retry {
     /// The delay before trying the next server.
     pub(super) wait: Duration,
     /// Whether to log a warning.
@@ -37,10 +37,10 @@ impl Attempts {
     /// Starts at a random server, to spread the nodes over all of them.
     pub(super) fn new(servers: usize, rng: &mut impl Rng) -> Self {
         Self {
-            servers: vec![String::new(); servers],
+            errors: vec![String::new(); servers],
             next: rng.random_range(0..servers.max(1)),
             failures: 0,
-            stands: None,
+            connected_since: None,
             logged: None,
         }
     }
@@ -51,30 +51,30 @@ impl Attempts {
     }
 
     /// Records that a session is established.
-    pub(super) fn stands(&mut self, now: Instant) {
-        self.stands = Some(now);
+    pub(super) fn connected(&mut self, now: Instant) {
+        self.connected_since = Some(now);
     }
 
     /// Records that a connection attempt or a session failed, and moves on to the next server.
-    pub(super) fn failed(&mut self, why: String, now: Instant, rng: &mut impl Rng) -> Failed {
-        let settled = |since| now.saturating_duration_since(since) >= SETTLED;
-        if self.stands.take().is_some_and(settled) {
+    pub(super) fn failed(&mut self, why: String, now: Instant, rng: &mut impl Rng) -> Retry {
+        let settled = |since| now.saturating_duration_since(since) >= STABLE_SESSION;
+        if self.connected_since.take().is_some_and(settled) {
             self.failures = 0;
         }
         self.failures = self.failures.saturating_add(1);
-        if let Some(server) = self.servers.get_mut(self.next) {
+        if let Some(server) = self.errors.get_mut(self.next) {
             *server = why;
         }
-        let servers = self.servers.len().max(1);
+        let servers = self.errors.len().max(1);
         self.next = (self.next + 1) % servers;
         let rounds = (self.failures - 1) / servers;
-        let ceiling = WAIT_MIN.saturating_mul(1 << rounds.min(10)).min(WAIT_MAX);
-        let due = |at| now.saturating_duration_since(at) >= LOG_EVERY;
+        let ceiling = BACKOFF_MIN.saturating_mul(1 << rounds.min(10)).min(BACKOFF_MAX);
+        let due = |at| now.saturating_duration_since(at) >= LOG_INTERVAL;
         let log = self.problem().is_some() && self.logged.is_none_or(due);
         if log {
             self.logged = Some(now);
         }
-        Failed {
+        Retry {
             wait: ceiling / 2 + (ceiling / 2).mul_f64(rng.random()),
             log,
         }
@@ -82,7 +82,7 @@ impl Attempts {
 
     /// The errors of all servers, if each has been tried and none works.
     pub(super) fn problem(&self) -> Option<String> {
-        (self.stands.is_none() && self.failures >= self.servers.len()).then(|| self.servers.join("; "))
+        (self.connected_since.is_none() && self.failures >= self.errors.len()).then(|| self.errors.join("; "))
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
             assert_eq!(attempts.problem(), None);
             let why = format!("gone {}", attempts.server());
             let failed = attempts.failed(why, now, &mut rng);
-            assert!(failed.wait <= WAIT_MIN && failed.log == (n == 3));
+            assert!(failed.wait <= BACKOFF_MIN && failed.log == (n == 3));
             asked.push(attempts.server());
         }
         assert_eq!(attempts.problem().as_deref(), Some("gone 0; gone 1; gone 2"));
@@ -115,7 +115,7 @@ mod tests {
         asked.pop();
         asked.sort_unstable();
         assert_eq!(asked, [0, 1, 2]);
-        attempts.stands(now);
+        attempts.connected(now);
         assert_eq!(attempts.problem(), None);
     }
 
@@ -127,13 +127,13 @@ mod tests {
         for n in 0..30 {
             let failed = attempts.failed("gone".to_owned(), now, &mut rng);
             lines += usize::from(failed.log);
-            assert!(failed.wait <= WAIT_MAX && (n < 10 || failed.wait >= WAIT_MAX / 2));
+            assert!(failed.wait <= BACKOFF_MAX && (n < 10 || failed.wait >= BACKOFF_MAX / 2));
             now += failed.wait;
-            attempts.stands(now);
+            attempts.connected(now);
         }
         assert_eq!(lines, 1);
-        let failed = attempts.failed("gone".to_owned(), now + SETTLED, &mut rng);
-        assert!(failed.wait <= WAIT_MIN, "a stable session resets the backoff");
-        assert!(attempts.failed("gone".to_owned(), now + LOG_EVERY, &mut rng).log);
+        let failed = attempts.failed("gone".to_owned(), now + STABLE_SESSION, &mut rng);
+        assert!(failed.wait <= BACKOFF_MIN, "a stable session resets the backoff");
+        assert!(attempts.failed("gone".to_owned(), now + LOG_INTERVAL, &mut rng).log);
     }
 }

@@ -16,7 +16,7 @@ const VALUE_MAX: usize = 1024;
 
 /// The key prefix of one cluster's entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Folder(String);
+pub(super) struct KeyPrefix(String);
 
 /// The JSON value. Unknown fields are ignored, so that later versions can add some.
 #[derive(Serialize, Deserialize)]
@@ -24,12 +24,12 @@ struct Entry {
     addresses: Vec<SocketAddr>,
 }
 
-impl Folder {
-    pub(super) fn of(prefix: &str, cluster: ClusterId) -> Self {
+impl KeyPrefix {
+    pub(super) fn new(prefix: &str, cluster: ClusterId) -> Self {
         Self(format!("{prefix}/{cluster}/peers/"))
     }
 
-    pub(super) fn path(&self) -> &str {
+    pub(super) fn as_str(&self) -> &str {
         &self.0
     }
 
@@ -39,20 +39,20 @@ impl Folder {
     }
 
     /// Strips the prefix from a key.
-    pub(super) fn name<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+    pub(super) fn strip<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         key.strip_prefix(self.0.as_bytes())
     }
 }
 
 /// Encodes a node's addresses.
-pub(super) fn write(addresses: &[SocketAddr]) -> String {
+pub(super) fn encode(addresses: &[SocketAddr]) -> String {
     let addresses = addresses.iter().take(ADDRESSES_MAX).copied().collect();
     // Serializing addresses cannot fail.
     serde_json::to_string(&Entry { addresses }).unwrap_or_default()
 }
 
 /// Decodes a value into its dialable addresses.
-pub(super) fn read(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
+pub(super) fn decode(value: &[u8]) -> Result<Vec<SocketAddr>, &'static str> {
     if value.len() > VALUE_MAX {
         return Err("it is too long");
     }
@@ -79,12 +79,12 @@ mod tests {
     #[test]
     fn value_round_trips_and_unknown_fields_are_ignored() {
         let own: Vec<SocketAddr> = (1..=6).map(|n| SocketAddr::from(([192, 0, 2, n], 7790))).collect();
-        let value = write(&own);
+        let value = encode(&own);
         assert!(value.starts_with("{\"addresses\":[\"192.0.2.1:7790\","), "{value}");
-        assert_eq!(read(value.as_bytes()), Ok(own[..ADDRESSES_MAX].to_vec()));
+        assert_eq!(decode(value.as_bytes()), Ok(own[..ADDRESSES_MAX].to_vec()));
         let later = r#"{"addresses":["[2001:db8::1]:1"],"site":"b"}"#;
         assert_eq!(
-            read(later.as_bytes()),
+            decode(later.as_bytes()),
             Ok(vec!["[2001:db8::1]:1".parse().expect("an address")])
         );
     }
@@ -102,7 +102,7 @@ mod tests {
             r#"{"addresses":["[::ffff:127.0.0.1]:1","255.255.255.255:1"]}"#,
             &long,
         ] {
-            assert!(read(wrong.as_bytes()).is_err(), "{wrong}");
+            assert!(decode(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }
 }

@@ -11,8 +11,8 @@
 //! | `attempts` | server failover, backoff and error reporting |
 //! | `session` | the I/O with one server |
 
+mod address_book;
 mod attempts;
-mod book;
 mod entry;
 mod session;
 #[cfg(test)]
@@ -30,9 +30,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::address_book::AddressBook;
 use self::attempts::Attempts;
-use self::book::Book;
-use self::entry::Folder;
+use self::entry::KeyPrefix;
 use crate::api::types::Alarm;
 use crate::config::Etcd;
 
@@ -41,7 +41,7 @@ const SEEDS_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The identity and addresses that this node registers.
 #[derive(Debug, Clone)]
-pub(crate) struct Own {
+pub(crate) struct Registration {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     /// In order of preference.
@@ -49,13 +49,13 @@ pub(crate) struct Own {
 }
 
 /// A callback that replaces the mesh's address hints.
-type Hint = dyn Fn(BTreeMap<NodeId, Vec<SocketAddr>>) + Send + Sync;
+type HintSink = dyn Fn(BTreeMap<NodeId, Vec<SocketAddr>>) + Send + Sync;
 
 /// Fuzz target: decodes arbitrary bytes as an entry's value.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn read_entry(bytes: &[u8]) {
-    if let Ok(addresses) = entry::read(bytes) {
-        let again = entry::read(entry::write(&addresses).as_bytes());
+pub(crate) fn fuzz_entry(bytes: &[u8]) {
+    if let Ok(addresses) = entry::decode(bytes) {
+        let again = entry::decode(entry::encode(&addresses).as_bytes());
         assert_eq!(again, Ok(addresses));
     }
 }
@@ -64,38 +64,38 @@ pub(crate) fn read_entry(bytes: &[u8]) {
 /// channel with its current alarms.
 pub(crate) fn start(
     etcd: Option<Etcd>,
-    own: Own,
-    hint: Arc<Hint>,
+    own: Registration,
+    hint: Arc<HintSink>,
     stop: CancellationToken,
 ) -> watch::Receiver<Vec<Alarm>> {
     let (alarms, receiver) = watch::channel(Vec::new());
     if let Some(etcd) = etcd {
-        let follower = Arc::new(Follower {
-            folder: Folder::of(&etcd.prefix, own.cluster),
+        let follower = Arc::new(Discoverer {
+            prefix: KeyPrefix::new(&etcd.prefix, own.cluster),
             attempts: Mutex::new(Attempts::new(etcd.servers.len(), &mut rand::rng())),
             book: Mutex::default(),
             etcd,
-            own,
+            registration: own,
             hint,
             alarms,
         });
-        tokio::spawn(async move { stop.run_until_cancelled(follow(follower)).await });
+        tokio::spawn(async move { stop.run_until_cancelled(run(follower)).await });
     }
     receiver
 }
 
 /// State that is shared by successive sessions.
-struct Follower {
+struct Discoverer {
     etcd: Etcd,
-    folder: Folder,
-    own: Own,
-    hint: Arc<Hint>,
+    prefix: KeyPrefix,
+    registration: Registration,
+    hint: Arc<HintSink>,
     attempts: Mutex<Attempts>,
-    book: Mutex<Book>,
+    book: Mutex<AddressBook>,
     alarms: watch::Sender<Vec<Alarm>>,
 }
 
-async fn follow(follower: Arc<Follower>) {
+async fn run(follower: Arc<Discoverer>) {
     loop {
         let server = follower.attempts().server();
         // In a task of its own, a panic in the etcd client ends only this session.
@@ -107,7 +107,7 @@ async fn follow(follower: Arc<Follower>) {
         let failed = follower
             .attempts()
             .failed(why.clone(), Instant::now().into_std(), &mut rand::rng());
-        follower.tell();
+        follower.update_alarms();
         if failed.log {
             tracing::warn!("etcd is unavailable, continuing without it: {why}");
         } else {
@@ -117,25 +117,25 @@ async fn follow(follower: Arc<Follower>) {
     }
 }
 
-impl Follower {
+impl Discoverer {
     fn attempts(&self) -> MutexGuard<'_, Attempts> {
         self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a session is established: this node is registered and all entries have been read.
-    fn stands(&self, book: &Book) {
-        self.attempts().stands(Instant::now().into_std());
-        self.heard(book);
+    fn connected(&self, book: &AddressBook) {
+        self.attempts().connected(Instant::now().into_std());
+        self.publish_hints(book);
     }
 
     /// Passes the current entries to the mesh and updates the alarms.
-    fn heard(&self, book: &Book) {
+    fn publish_hints(&self, book: &AddressBook) {
         (self.hint)(book.hints());
         *self.book.lock().unwrap_or_else(PoisonError::into_inner) = book.clone();
-        self.tell();
+        self.update_alarms();
     }
 
-    fn tell(&self) {
+    fn update_alarms(&self) {
         let alarm = |name: &str, message: String| Alarm {
             name: name.to_owned(),
             message,
@@ -147,18 +147,22 @@ impl Follower {
             );
             alarm("etcd-unreachable", words)
         });
-        let odd = self.book.lock().unwrap_or_else(PoisonError::into_inner).odd();
+        let odd = self
+            .book
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .describe_invalid();
         let odd = odd.map(|odd| {
             let words = format!(
                 "etcd has invalid entries under {}: {odd}; delete them",
-                self.folder.path()
+                self.prefix.as_str()
             );
             alarm("etcd-entries", words)
         });
         let all: Vec<_> = problem.into_iter().chain(odd).collect();
-        self.alarms.send_if_modified(|told| {
-            let changed = *told != all;
-            *told = all;
+        self.alarms.send_if_modified(|current| {
+            let changed = *current != all;
+            *current = all;
             changed
         });
     }
@@ -167,7 +171,7 @@ impl Follower {
 /// Replaces a join token's seeds with its anchor's addresses from etcd. This is safe: the token's secret is sent only
 /// to a peer that authenticates as that anchor under the root certificate named in the token.
 pub(crate) async fn reseed(etcd: &Etcd, mut token: Token) -> Result<Token, String> {
-    let key = Folder::of(&etcd.prefix, token.cluster).key(token.anchor);
+    let key = KeyPrefix::new(&etcd.prefix, token.cluster).key(token.anchor);
     let mut reasons = Vec::new();
     let all = async {
         for server in &etcd.servers {
@@ -183,6 +187,6 @@ pub(crate) async fn reseed(etcd: &Etcd, mut token: Token) -> Result<Token, Strin
         reasons.push(format!("etcd does not know where node {} is", token.anchor));
         return Err(reasons.join("; "));
     };
-    token.seeds = entry::read(&found).map_err(|why| format!("etcd holds {key}, but {why}"))?;
+    token.seeds = entry::decode(&found).map_err(|why| format!("etcd holds {key}, but {why}"))?;
     Ok(token)
 }

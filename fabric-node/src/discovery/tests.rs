@@ -28,7 +28,7 @@ impl Drop for Etcd {
 
 impl Etcd {
     /// Whether etcd is installed. If not, prints that the test is skipped, or panics in CI.
-    fn is_there(test: &str) -> bool {
+    fn is_installed(test: &str) -> bool {
         if Command::new("etcd").arg("--version").output().is_ok() {
             return true;
         }
@@ -96,7 +96,7 @@ impl Etcd {
         discovery.etcd().expect("valid")
     }
 
-    fn of_user(&self, user: &str) -> Option<crate::config::Etcd> {
+    fn config_for(&self, user: &str) -> Option<crate::config::Etcd> {
         let at = self.folder.path().display();
         self.config(&format!("user = \"{user}\"\npassword_file = \"{at}/password\""))
     }
@@ -136,7 +136,7 @@ fn certificates(folder: &Path, ip: &str) {
 
 /// The discovery task of one node.
 struct Node {
-    own: Own,
+    own: Registration,
     hints: watch::Receiver<BTreeMap<NodeId, Vec<SocketAddr>>>,
     alarms: watch::Receiver<Vec<Alarm>>,
     stop: CancellationToken,
@@ -148,8 +148,8 @@ impl Drop for Node {
     }
 }
 
-fn own(n: u8) -> Own {
-    Own {
+fn registration(n: u8) -> Registration {
+    Registration {
         cluster: ClusterId::from_random([1; 16]),
         node: NodeId::of_key(&[n; 32]),
         addresses: vec![SocketAddr::from(([192, 0, 2, n], 7790))],
@@ -157,7 +157,7 @@ fn own(n: u8) -> Own {
 }
 
 impl Node {
-    fn start(etcd: Option<crate::config::Etcd>, own: Own) -> Self {
+    fn start(etcd: Option<crate::config::Etcd>, own: Registration) -> Self {
         let (sender, hints) = watch::channel(BTreeMap::new());
         let (hint, stop) = (
             Arc::new(move |all| drop(sender.send_replace(all))),
@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// Waits until the hints list exactly these nodes.
-    async fn knows(&mut self, nodes: &[&Own]) {
+    async fn wait_for_hints(&mut self, nodes: &[&Registration]) {
         let wanted: BTreeMap<_, _> = nodes.iter().map(|own| (own.node, own.addresses.clone())).collect();
         let known = timeout(DEADLINE, self.hints.wait_for(|hints| *hints == wanted))
             .await
@@ -181,48 +181,49 @@ impl Node {
     }
 
     /// Waits until this is the only alarm or, if `name` is empty, until there is none.
-    async fn says(&mut self, name: &str, words: &str) {
+    async fn wait_for_alarm(&mut self, name: &str, words: &str) {
         let is = |alarms: &Vec<Alarm>| match &alarms[..] {
             [] => name.is_empty(),
             [alarm] => alarm.name == name && alarm.message.contains(words),
             _ => false,
         };
-        let said = timeout(DEADLINE, self.alarms.wait_for(is)).await.is_ok();
-        assert!(said, "{name}: {:?}", *self.alarms.borrow());
+        let raised = timeout(DEADLINE, self.alarms.wait_for(is)).await.is_ok();
+        assert!(raised, "{name}: {:?}", *self.alarms.borrow());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_discover_each_other_and_survive_etcd_outage() {
-    if !Etcd::is_there("nodes_discover_each_other_and_survive_etcd_outage") {
+    if !Etcd::is_installed("nodes_discover_each_other_and_survive_etcd_outage") {
         return;
     }
     let mut etcd = Etcd::start(1).await;
-    let mut one = Node::start(etcd.of_user("fabric"), own(1));
-    one.knows(&[&own(1)]).await;
-    let mut two = Node::start(etcd.of_user("fabric"), own(2));
-    one.knows(&[&own(1), &own(2)]).await;
-    two.knows(&[&own(1), &own(2)]).await;
+    let mut one = Node::start(etcd.config_for("fabric"), registration(1));
+    one.wait_for_hints(&[&registration(1)]).await;
+    let mut two = Node::start(etcd.config_for("fabric"), registration(2));
+    one.wait_for_hints(&[&registration(1), &registration(2)]).await;
+    two.wait_for_hints(&[&registration(1), &registration(2)]).await;
 
-    let mut root = etcd.client(&etcd.of_user("root").expect("configured")).await;
-    let folder = Folder::of("/fabric", one.own.cluster);
-    let rubbish = format!("{}rubbish", folder.path());
+    let mut root = etcd.client(&etcd.config_for("root").expect("configured")).await;
+    let folder = KeyPrefix::new("/fabric", one.own.cluster);
+    let rubbish = format!("{}rubbish", folder.as_str());
     root.put(rubbish.clone(), "x", None).await.expect("written");
-    one.says("etcd-entries", "rubbish (it is no node's id)").await;
+    one.wait_for_alarm("etcd-entries", "rubbish (it is no node's id)").await;
     root.delete(rubbish, None).await.expect("deleted");
-    one.says("", "").await;
-    let many = |n: u8| format!("{}rubbish-{n}", folder.path());
+    one.wait_for_alarm("", "").await;
+    let many = |n: u8| format!("{}rubbish-{n}", folder.as_str());
     for n in 0..10 {
         root.put(many(n), "x", None).await.expect("written");
     }
-    one.says("etcd-entries", "rubbish-3 (it is no node's id), and more")
+    one.wait_for_alarm("etcd-entries", "rubbish-3 (it is no node's id), and more")
         .await;
     for n in 0..9 {
         root.delete(many(n), None).await.expect("deleted");
     }
-    one.says("etcd-entries", "rubbish-9 (it is no node's id); delete").await;
+    one.wait_for_alarm("etcd-entries", "rubbish-9 (it is no node's id); delete")
+        .await;
     root.delete(many(9), None).await.expect("deleted");
-    one.says("", "").await;
+    one.wait_for_alarm("", "").await;
     let key = folder.key(two.own.node);
     root.delete(key.clone(), None).await.expect("deleted");
     let again = timeout(DEADLINE, async {
@@ -231,30 +232,33 @@ async fn nodes_discover_each_other_and_survive_etcd_outage() {
         }
     });
     again.await.expect("a node registers again after its entry is deleted");
-    one.knows(&[&own(1), &own(2)]).await;
+    one.wait_for_hints(&[&registration(1), &registration(2)]).await;
 
     etcd.stop();
-    one.says("etcd-unreachable", "").await;
-    one.knows(&[&own(1), &own(2)]).await;
+    one.wait_for_alarm("etcd-unreachable", "").await;
+    one.wait_for_hints(&[&registration(1), &registration(2)]).await;
     etcd.run();
-    one.says("", "").await;
-    let three = Node::start(etcd.of_user("fabric"), own(3));
-    one.knows(&[&own(1), &own(2), &three.own]).await;
+    one.wait_for_alarm("", "").await;
+    let three = Node::start(etcd.config_for("fabric"), registration(3));
+    one.wait_for_hints(&[&registration(1), &registration(2), &three.own])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_errors_raise_an_alarm_with_the_reason() {
-    if !Etcd::is_there("access_errors_raise_an_alarm_with_the_reason") {
+    if !Etcd::is_installed("access_errors_raise_an_alarm_with_the_reason") {
         return;
     }
     let etcd = Etcd::start(2).await;
-    let mut nobody = Node::start(etcd.of_user("nobody"), own(1));
-    nobody.says("etcd-unreachable", "authentication failed").await;
-    let mut elsewhere = etcd.of_user("fabric").expect("configured");
+    let mut unauthorized = Node::start(etcd.config_for("nobody"), registration(1));
+    unauthorized
+        .wait_for_alarm("etcd-unreachable", "authentication failed")
+        .await;
+    let mut elsewhere = etcd.config_for("fabric").expect("configured");
     elsewhere.prefix = "/other".to_owned();
-    let mut elsewhere = Node::start(Some(elsewhere), own(1));
-    elsewhere.says("etcd-unreachable", "permission denied").await;
+    let mut elsewhere = Node::start(Some(elsewhere), registration(1));
+    elsewhere.wait_for_alarm("etcd-unreachable", "permission denied").await;
     certificates(etcd.folder.path(), &etcd.ip);
-    let mut stranger = Node::start(etcd.of_user("fabric"), own(1));
-    stranger.says("etcd-unreachable", "ertificate").await;
+    let mut stranger = Node::start(etcd.config_for("fabric"), registration(1));
+    stranger.wait_for_alarm("etcd-unreachable", "ertificate").await;
 }

@@ -14,20 +14,20 @@ use tokio::time::Instant;
 
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
-use crate::display::called;
+use crate::display::node_names;
 
 /// How long an attach that needs a new address waits for a quorum of anchors to become reachable.
-const ANCHORS_MAX: Duration = Duration::from_secs(4);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 
-const ANCHORS_AGAIN: Duration = Duration::from_millis(100);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of candidate addresses to try in one subnet before failing.
-const CLAIMS_MAX: usize = 64;
+const CANDIDATES_MAX: usize = 64;
 
 /// Waits until a quorum of anchors is reachable, if the endpoint needs a new address. Claiming one from unreachable
 /// anchors would be slow, and would block this host's other writes meanwhile.
-pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
-    let given_up = Instant::now() + ANCHORS_MAX;
+pub(super) async fn wait_for_quorum(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
+    let given_up = Instant::now() + QUORUM_TIMEOUT;
     let needs_anchors = |subnet: &Ipv4Net| {
         !reusable(local, view, name)
             .iter()
@@ -42,38 +42,38 @@ pub(super) async fn witnesses(local: &LocalEndpoints, view: &View, name: &Label)
             );
             return Err(ApiError::try_again(message));
         }
-        tokio::time::sleep(ANCHORS_AGAIN).await;
+        tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// The addresses that an endpoint has lost, and how hard to try to get the same ones again.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Before<'a> {
+pub(crate) struct PreviousAddresses<'a> {
     /// The endpoint's previous addresses, which are tried before any other.
-    pub(crate) had: &'a [IpAddr],
+    pub(crate) addresses: &'a [IpAddr],
     /// Whether to fail, instead of choosing a new address, if another member still holds one of the previous addresses
     /// for this endpoint. That member's claim may become valid again soon.
-    pub(crate) insists: bool,
+    pub(crate) wait_for_holder: bool,
 }
 
 /// Claims any missing addresses of an endpoint that is attached on this host.
-pub(crate) async fn complete(
+pub(crate) async fn claim_missing(
     local: &LocalEndpoints,
     domain: &Label,
     name: &Label,
-    before: Before<'_>,
+    before: PreviousAddresses<'_>,
 ) -> Result<(), ApiError> {
-    let _turn = local.writes.lock().await;
+    let _guard = local.writes.lock().await;
     let here = local.membership.id();
-    let Some(view) = local.sight.read(domain).view else {
+    let Some(view) = local.views.read(domain).view else {
         return Ok(());
     };
     let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host != here) {
         return Ok(());
     }
-    let writes = claims(local, &view, name, before).await?;
+    let writes = claim_addresses(local, &view, name, before).await?;
     if !writes.is_empty() {
         local
             .membership
@@ -85,23 +85,23 @@ pub(crate) async fn complete(
 }
 
 /// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish.
-pub(super) async fn claims(
+pub(super) async fn claim_addresses(
     local: &LocalEndpoints,
     view: &View,
     name: &Label,
-    before: Before<'_>,
+    before: PreviousAddresses<'_>,
 ) -> Result<Vec<FactWrite>, ApiError> {
     let mut writes = Vec::new();
     let Some(network) = view.endpoints.get(name).map(|seen| seen.spec.network.clone()) else {
         return Ok(writes);
     };
     for subnet in view.subnets_without_address(name) {
-        let preferred = [before.had, &reusable(local, view, name)].concat();
+        let preferred = [before.addresses, &reusable(local, view, name)].concat();
         let candidates = view.candidates(name, subnet, &preferred);
-        let said = claim_in(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;
+        let claim = claim_in_subnet(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;
         writes.push(FactWrite {
-            key: said.key(),
-            body: Some(said.encode()?),
+            key: claim.key(),
+            body: Some(claim.encode()?),
         });
     }
     Ok(writes)
@@ -129,15 +129,15 @@ fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
         .collect()
 }
 
-async fn claim_in(
+async fn claim_in_subnet(
     local: &LocalEndpoints,
     (domain, name): (&Label, &Label),
     network: &Label,
     subnet: Ipv4Net,
-    (candidates, before): (impl Iterator<Item = Ipv4Addr>, Before<'_>),
+    (candidates, before): (impl Iterator<Item = Ipv4Addr>, PreviousAddresses<'_>),
 ) -> Result<AddressClaim, ApiError> {
     let scope = Scope::Domain(domain.clone());
-    for address in candidates.take(CLAIMS_MAX).map(IpAddr::V4) {
+    for address in candidates.take(CANDIDATES_MAX).map(IpAddr::V4) {
         match local
             .membership
             .claim(scope.clone(), &claim_key(network, address))
@@ -152,9 +152,11 @@ async fn claim_in(
                 });
             }
             Err(ClaimError::Held { holder, .. })
-                if before.insists && before.had.contains(&address) && says(local, holder, &scope, name, address) =>
+                if before.wait_for_holder
+                    && before.addresses.contains(&address)
+                    && publishes_claim(local, holder, &scope, name, address) =>
             {
-                let host = called(&[holder], &local.sight.names()).concat();
+                let host = node_names(&[holder], &local.views.node_names()).concat();
                 let message = format!(
                     "{domain}/{name} had {address}, which {host} holds for it: that lease may become valid again \
                      soon"
@@ -175,7 +177,7 @@ async fn claim_in(
 }
 
 /// Whether `host` has published that it holds `address` for `endpoint`.
-fn says(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, address: IpAddr) -> bool {
+fn publishes_claim(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint: &Label, address: IpAddr) -> bool {
     claims_of(local, host, scope)
         .iter()
         .any(|claim| claim.address == address && claim.endpoint == endpoint.as_str())

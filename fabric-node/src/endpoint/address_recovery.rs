@@ -16,55 +16,55 @@ use overlay::object::Kind;
 use overlay::view::View;
 use tokio::time::Instant;
 
-use super::address_claim::{self, Before};
+use super::address_claim::{self, PreviousAddresses};
 use super::local::LocalEndpoints;
-use crate::reconcile::applied::Force;
+use crate::reconcile::applied::AppliedState;
 
 /// How long to wait before claiming an address for an endpoint that lost its own. Meanwhile the anchors free the
 /// addresses of the removed host, so that the endpoint can get the same one again.
-const REST: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_secs(60);
+const INITIAL_DELAY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of endpoints for which one scan claims addresses, because each briefly blocks this host's other
 /// writes.
-const AT_ONCE: usize = 128;
+const BATCH_MAX: usize = 128;
 
-type Name = (DomainName, EndpointName);
+type EndpointKey = (DomainName, EndpointName);
 
 /// When to claim an address for each local endpoint that lacks one, and which addresses the endpoints had before.
 #[derive(Debug, Default)]
-pub(crate) struct Lacking {
+pub(crate) struct AddressRecovery {
     /// For each endpoint, the time of the next attempt to claim an address, and whether that attempt is a retry.
-    at: BTreeMap<Name, (Instant, bool)>,
-    had: BTreeMap<DomainName, Had>,
+    schedule: BTreeMap<EndpointKey, (Instant, bool)>,
+    known: BTreeMap<DomainName, KnownAddresses>,
 }
 
 /// The last known addresses of a domain's endpoints on this host, so that an endpoint can get a lost address back.
 #[derive(Debug, Default)]
-struct Had {
+struct KnownAddresses {
     /// The endpoints that were on this host when `addresses` was last updated. An update reads the whole domain, so it
     /// happens only when this list changes.
-    here: Vec<EndpointName>,
+    endpoints: Vec<EndpointName>,
     /// The addresses to request first if an endpoint needs one. If one is taken by now, the anchors just refuse it.
     addresses: BTreeMap<EndpointName, Vec<IpAddr>>,
 }
 
-impl Lacking {
+impl AddressRecovery {
     /// Claims addresses for the local endpoints that lack one and whose next attempt is due. Call this every few
     /// seconds.
-    pub(crate) async fn look(&mut self, local: &LocalEndpoints) {
-        let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
+    pub(crate) async fn scan(&mut self, local: &LocalEndpoints) {
+        let quarantined: BTreeSet<DomainName> = local.quarantine.list().into_iter().map(|(domain, _)| domain).collect();
         let (changed, mut lacking) = {
-            let force = local.context.reconcile.force();
-            let force = force.borrow();
-            self.had.retain(|domain, _| force.domains.contains_key(domain));
-            (self.changed(&force), lacking(&force))
+            let applied = local.context.reconcile.applied();
+            let applied = applied.borrow();
+            self.known.retain(|domain, _| applied.domains.contains_key(domain));
+            (self.changed(&applied), pending_endpoints(&applied))
         };
         for (domain, here) in changed {
-            let read = || local.sight.read(&domain).view;
+            let read = || local.views.read(&domain).view;
             if !quarantined.contains(&domain)
                 && let Ok(Some(view)) = catch_unwind(AssertUnwindSafe(read))
             {
-                self.had.entry(domain).or_default().remember(here, &view);
+                self.known.entry(domain).or_default().update(here, &view);
             }
         }
         lacking.retain(|(domain, _)| !quarantined.contains(domain));
@@ -72,12 +72,13 @@ impl Lacking {
             if !local.membership.is_quorum_reachable() {
                 return;
             }
-            let had = self.had.get(&domain).and_then(|had| had.addresses.get(&endpoint));
-            let before = Before {
-                had: had.map(Vec::as_slice).unwrap_or_default(),
-                insists: !again,
+            let had = self.known.get(&domain).and_then(|had| had.addresses.get(&endpoint));
+            let before = PreviousAddresses {
+                addresses: had.map(Vec::as_slice).unwrap_or_default(),
+                wait_for_holder: !again,
             };
-            let helped = AssertUnwindSafe(address_claim::complete(local, &domain, &endpoint, before)).catch_unwind();
+            let helped =
+                AssertUnwindSafe(address_claim::claim_missing(local, &domain, &endpoint, before)).catch_unwind();
             match helped.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%domain, %endpoint, %error, "the endpoint still has no address"),
@@ -87,34 +88,38 @@ impl Lacking {
     }
 
     /// The domains whose endpoints on this host have changed since the last scan, each with its new list of endpoints.
-    fn changed(&self, force: &Force) -> Vec<(DomainName, Vec<EndpointName>)> {
-        let known = |domain| self.had.get(domain).map_or(&[][..], |had| &had.here);
-        let domains = force.domains.iter();
+    fn changed(&self, applied: &AppliedState) -> Vec<(DomainName, Vec<EndpointName>)> {
+        let known = |domain| self.known.get(domain).map_or(&[][..], |had| &had.endpoints);
+        let domains = applied.domains.iter();
         domains
-            .filter(|(domain, in_force)| !in_force.ports.keys().eq(known(domain)))
-            .map(|(domain, in_force)| (domain.clone(), in_force.ports.keys().cloned().collect()))
+            .filter(|(domain, applied_domain)| !applied_domain.ports.keys().eq(known(domain)))
+            .map(|(domain, applied_domain)| (domain.clone(), applied_domain.ports.keys().cloned().collect()))
             .collect()
     }
 
     /// Schedules attempts to claim addresses for the endpoints in `lacking`, and forgets all other endpoints. Returns
     /// those whose attempt is due now, each with whether it is a retry.
-    fn due(&mut self, lacking: Vec<Name>, now: Instant) -> Vec<(Name, bool)> {
-        let before = std::mem::take(&mut self.at);
-        let at = |name: &Name| before.get(name).copied().unwrap_or((now + REST, false));
-        self.at = lacking.into_iter().map(|name| (name.clone(), at(&name))).collect();
-        let due = self.at.iter_mut().filter(|(_, (at, _))| *at <= now).take(AT_ONCE);
+    fn due(&mut self, lacking: Vec<EndpointKey>, now: Instant) -> Vec<(EndpointKey, bool)> {
+        let before = std::mem::take(&mut self.schedule);
+        let at = |name: &EndpointKey| before.get(name).copied().unwrap_or((now + INITIAL_DELAY, false));
+        self.schedule = lacking.into_iter().map(|name| (name.clone(), at(&name))).collect();
+        let due = self
+            .schedule
+            .iter_mut()
+            .filter(|(_, (at, _))| *at <= now)
+            .take(BATCH_MAX);
         due.map(|(name, state)| {
-            let (_, tried) = std::mem::replace(state, (now + AGAIN, true));
+            let (_, tried) = std::mem::replace(state, (now + RETRY_INTERVAL, true));
             (name.clone(), tried)
         })
         .collect()
     }
 }
 
-impl Had {
+impl KnownAddresses {
     /// Remembers the claimed addresses of the endpoints in `here`. For an endpoint that now has none, keeps the earlier
     /// ones.
-    fn remember(&mut self, here: Vec<EndpointName>, view: &View) {
+    fn update(&mut self, here: Vec<EndpointName>, view: &View) {
         let mut before = std::mem::take(&mut self.addresses);
         let has = |name: &EndpointName| view.endpoints.get(name).map(|seen| seen.claimed.clone());
         let now = here.iter().filter_map(|name| {
@@ -122,12 +127,12 @@ impl Had {
             Some((name.clone(), has.or_else(|| before.remove(name))?))
         });
         self.addresses = now.collect();
-        self.here = here;
+        self.endpoints = here;
     }
 }
 
 /// The endpoints on this host that are waiting for an address, as shown by their `AddressPending` condition.
-fn lacking(force: &Force) -> Vec<Name> {
+fn pending_endpoints(applied: &AppliedState) -> Vec<EndpointKey> {
     let lacks = |conditions: &Conditions, name: &EndpointName| {
         let found = conditions.get(&(Kind::Endpoint, name.to_string()));
         found.is_some_and(|found| {
@@ -136,10 +141,13 @@ fn lacking(force: &Force) -> Vec<Name> {
                 .any(|condition| condition.is(ConditionReason::AddressPending))
         })
     };
-    let domains = force.domains.iter();
+    let domains = applied.domains.iter();
     domains
-        .flat_map(|(domain, in_force)| {
-            let here = in_force.ports.keys().filter(|name| lacks(&in_force.conditions, name));
+        .flat_map(|(domain, applied_domain)| {
+            let here = applied_domain
+                .ports
+                .keys()
+                .filter(|name| lacks(&applied_domain.conditions, name));
             here.map(|name| (domain.clone(), name.clone()))
         })
         .collect()
@@ -149,24 +157,24 @@ fn lacking(force: &Force) -> Vec<Name> {
 mod tests {
     use super::*;
 
-    const NOBODY: [bool; 0] = [];
+    const NONE_DUE: [bool; 0] = [];
 
     #[tokio::test(start_paused = true)]
     async fn missing_address_is_claimed_after_five_seconds_then_once_a_minute() {
-        let (mut lacking, start) = (Lacking::default(), Instant::now());
+        let (mut lacking, start) = (AddressRecovery::default(), Instant::now());
         let web = || vec![("red".parse().expect("a name"), "web".parse().expect("a name"))];
-        let mut helped = |seconds: u64, who: Vec<Name>| {
+        let mut helped = |seconds: u64, who: Vec<EndpointKey>| {
             let due = lacking.due(who, start + Duration::from_secs(seconds));
             due.into_iter().map(|(_, again)| again).collect::<Vec<_>>()
         };
-        assert_eq!(helped(0, web()), NOBODY);
+        assert_eq!(helped(0, web()), NONE_DUE);
         assert_eq!(helped(5, web()), [false]);
-        assert_eq!(helped(10, web()), NOBODY, "too soon for a retry");
+        assert_eq!(helped(10, web()), NONE_DUE, "too soon for a retry");
         assert_eq!(helped(65, web()), [true]);
-        assert_eq!(helped(70, Vec::new()), NOBODY);
+        assert_eq!(helped(70, Vec::new()), NONE_DUE);
         assert_eq!(
             helped(130, web()),
-            NOBODY,
+            NONE_DUE,
             "the schedule was reset when the endpoint had an address"
         );
         assert_eq!(helped(135, web()), [false]);

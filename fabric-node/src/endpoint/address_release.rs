@@ -20,134 +20,141 @@ use overlay::name::DomainName;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::address_recovery::Lacking;
-use super::address_use::{Ground, Said};
+use super::address_recovery::AddressRecovery;
+use super::address_use::{AddressUse, PublishedClaims};
 use super::local::LocalEndpoints;
 use super::tunnel_claims;
 use crate::rpc;
 
-const LOOK: Duration = Duration::from_secs(5);
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
-const REST: Duration = Duration::from_secs(10);
+const RELEASE_DELAY: Duration = Duration::from_secs(10);
 /// How long a block of SNAT ports must be unused before this host releases it. Servers may still hold connections from
 /// those ports in TIME-WAIT, and another host would not know which ports to avoid.
-const PORT_BLOCK_REST: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
+const PORT_BLOCK_RELEASE_DELAY: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
 /// Timeout for all members to confirm that they have applied the withdrawal of an address claim.
-const CONFIRM_MAX: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of unused addresses to release in one batch.
-const AT_ONCE: usize = 128;
+const RELEASE_BATCH_MAX: usize = 128;
 /// Maximum number of address claims for which one scan asks the anchors for more signatures. Each updated claim must be
 /// republished to all hosts.
-const WITNESSED_AT_ONCE: usize = 32;
+const WITNESS_BATCH_MAX: usize = 32;
 
 /// Identifies an address claim of this host: the domain, and the key under which the anchors granted the address.
-type Held = (DomainName, String);
+type ClaimId = (DomainName, String);
 
 /// For each address claim that no endpoint uses, the time since which it has been unused.
 #[derive(Debug, Default)]
-struct Idle(BTreeMap<Held, Instant>);
+struct IdleClaims(BTreeMap<ClaimId, Instant>);
 
 /// The domains whose scan for unused addresses panicked, each with the hash of its records at the time. Such a domain
 /// is skipped until its records change.
 #[derive(Debug, Default)]
-struct Crashed(BTreeMap<DomainName, Digest>);
+struct PanickedDomains(BTreeMap<DomainName, Digest>);
 
-impl Crashed {
+impl PanickedDomains {
     /// Runs `look`, the scan of one domain, and catches a panic. Returns `None` if the scan panics, or if it panicked
     /// before and the hash of the domain's records, `root`, is still the same.
-    fn look<T>(&mut self, domain: &DomainName, root: Digest, look: impl FnOnce() -> T) -> Option<T> {
+    fn catch_panic<T>(&mut self, domain: &DomainName, root: Digest, look: impl FnOnce() -> T) -> Option<T> {
         if self.0.get(domain) == Some(&root) {
             return None;
         }
-        let looked = catch_unwind(AssertUnwindSafe(look));
-        match &looked {
+        let result = catch_unwind(AssertUnwindSafe(look));
+        match &result {
             Ok(_) => drop(self.0.remove(domain)),
             Err(_) => {
                 tracing::error!(%domain, "address release panicked; the domain's addresses stay leased until it changes");
                 self.0.insert(domain.clone(), root);
             }
         }
-        looked.ok()
+        result.ok()
     }
 }
 
 /// State that is kept between the periodic scans for unused addresses.
 #[derive(Debug, Default)]
-struct Looks {
-    idle: Idle,
+struct AddressRelease {
+    idle: IdleClaims,
     /// The last address claim that was sent to the anchors for more signatures. The next scan continues after it.
-    witnessed: Option<Held>,
-    crashed: Crashed,
+    last_witnessed: Option<ClaimId>,
+    panicked: PanickedDomains,
 }
 
 /// Periodically releases unused addresses and claims missing ones, for endpoints and tunnels, until `stop` is
 /// cancelled.
 pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut looks = Looks::default();
-    let mut lacking = Lacking::default();
+    let mut release = AddressRelease::default();
+    let mut lacking = AddressRecovery::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
         let addresses = async {
-            let weak = looks.give_up(&local).await?;
-            looks.witness(&local, weak).await?;
-            looks.free(&local).await
+            let weak = release.withdraw_unused(&local).await?;
+            release.renew_witnesses(&local, weak).await?;
+            release.free_withdrawn(&local).await
         };
-        let looked = async {
-            lacking.look(&local).await;
-            let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::look(&local));
+        let result = async {
+            lacking.scan(&local).await;
+            let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(&local));
             addresses.and(tunnels)
         };
         tokio::select! {
             () = stop.cancelled() => return,
-            looked = looked => if let Err(error) = looked {
+            result = result => if let Err(error) = result {
                 tracing::warn!(%error, "unused addresses cannot be released yet");
             }
         }
     }
 }
 
-impl Looks {
+impl AddressRelease {
     /// Withdraws the address claims that have been unused for long enough. Returns the claims that are in use but need
     /// signatures from more anchors.
-    async fn give_up(&mut self, local: &LocalEndpoints) -> Result<Weak, WriteError> {
+    async fn withdraw_unused(&mut self, local: &LocalEndpoints) -> Result<WeakClaims, WriteError> {
         // The lock waits for running attaches, whose newly claimed addresses would otherwise look unused.
-        let _turn = local.writes.lock().await;
-        let (mut unused, mut weak, mut spare) = (BTreeMap::new(), Weak::new(), BTreeSet::new());
+        let _guard = local.writes.lock().await;
+        let (mut unused, mut weak, mut spare) = (BTreeMap::new(), WeakClaims::new(), BTreeSet::new());
         let members = local.membership.members();
         for (domain, keys) in by_domain(local, local.membership.keys_held().await?) {
             let look = || {
-                let ground = Ground::read(local, &domain);
-                let found = ground.unused(keys);
+                let inputs = AddressUse::read(local, &domain);
+                let found = inputs.unused(keys);
                 let keys = Vec::from_iter(found.iter().map(|(key, _)| key.as_str()));
-                let blocks = ground
+                let blocks = inputs
                     .view
                     .iter()
                     .flat_map(|view| view.edge.spare_claims(&keys, members.len()));
                 spare.extend(blocks.map(|key| (domain.clone(), key.to_owned())));
-                (found, ground.weak(|said| local.membership.lacks_witnesses(&said.claim)))
+                (
+                    found,
+                    inputs.weak_claims(|published| local.membership.lacks_witnesses(&published.claim)),
+                )
             };
-            let Some((found, not_firm)) = self.crashed.look(&domain, root(local, &domain), look) else {
+            let Some((found, weak_claims)) = self.panicked.catch_panic(&domain, root(local, &domain), look) else {
                 continue;
             };
-            weak.extend(not_firm.into_iter().map(|said| (domain.clone(), said)));
-            unused.extend(found.into_iter().map(|(key, said)| ((domain.clone(), key), said)));
+            weak.extend(weak_claims.into_iter().map(|published| (domain.clone(), published)));
+            unused.extend(
+                found
+                    .into_iter()
+                    .map(|(key, published)| ((domain.clone(), key), published)),
+            );
         }
         let mut due = self.idle.due(unused.keys(), Instant::now());
-        due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_REST);
+        due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_RELEASE_DELAY);
         // An address cannot be freed while a member is offline. Keep the claims, so that this host can reuse the
         // addresses.
         if members.iter().any(|member| member.liveness != Liveness::Live) {
             return Ok(weak);
         }
-        for held in due.into_iter().take(AT_ONCE) {
-            let said = unused.remove(&held).flatten();
+        for held in due.into_iter().take(RELEASE_BATCH_MAX) {
+            let published = unused.remove(&held).flatten();
             let (scope, key) = (Scope::Domain(held.0), held.1);
-            if let Some(fact) = said {
+            if let Some(fact) = published {
                 let write = FactWrite { key: fact, body: None };
                 local.membership.write_facts(scope.clone(), vec![write]).await?;
             }
@@ -158,21 +165,21 @@ impl Looks {
     }
 
     /// Asks the anchors for more signatures on some of the address claims in `weak`, and publishes the updated claims.
-    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`REST`], which exceeds the requests'
+    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`RELEASE_DELAY`], which exceeds the requests'
     /// timeout.
-    async fn witness(&mut self, local: &LocalEndpoints, mut weak: Weak) -> Result<(), WriteError> {
+    async fn renew_witnesses(&mut self, local: &LocalEndpoints, mut weak: WeakClaims) -> Result<(), WriteError> {
         // Continue after the claims that the last scan tried, so that an unresponsive anchor cannot starve the others.
-        let done = |(domain, said): &(DomainName, AddressClaim)| {
-            let held = (domain.clone(), said.claim.key.to_string());
-            self.witnessed.as_ref().is_some_and(|last| held <= *last)
+        let done = |(domain, published): &(DomainName, AddressClaim)| {
+            let held = (domain.clone(), published.claim.key.to_string());
+            self.last_witnessed.as_ref().is_some_and(|last| held <= *last)
         };
         let behind = weak.partition_point(done);
         weak.rotate_left(behind);
-        weak.truncate(WITNESSED_AT_ONCE);
+        weak.truncate(WITNESS_BATCH_MAX);
         let Some((domain, last)) = weak.last() else {
             return Ok(());
         };
-        self.witnessed = Some((domain.clone(), last.claim.key.to_string()));
+        self.last_witnessed = Some((domain.clone(), last.claim.key.to_string()));
         let again = weak.into_iter().map(|(domain, before)| async move {
             let after = AddressClaim {
                 claim: local.membership.witness_again(before.claim.clone()).await,
@@ -181,15 +188,17 @@ impl Looks {
             (after != before).then_some((domain, before, after))
         });
         let mut writes: BTreeMap<DomainName, Vec<FactWrite>> = BTreeMap::new();
-        let mut said: BTreeMap<DomainName, Said> = BTreeMap::new();
+        let mut published: BTreeMap<DomainName, PublishedClaims> = BTreeMap::new();
         let again = futures::future::join_all(again).await;
-        let _turn = local.writes.lock().await;
+        let _guard = local.writes.lock().await;
         for (domain, before, after) in again.into_iter().flatten() {
             // Do not overwrite a claim that this host republished while it was waiting for the anchors.
-            let said = said.entry(domain.clone()).or_insert_with(|| Said::read(local, &domain));
-            let stands = said.claims.get(&*before.claim.key) == Some(&before);
+            let published = published
+                .entry(domain.clone())
+                .or_insert_with(|| PublishedClaims::read(local, &domain));
+            let is_current = published.claims.get(&*before.claim.key) == Some(&before);
             match after.encode() {
-                Ok(body) if stands => writes.entry(domain).or_default().push(FactWrite {
+                Ok(body) if is_current => writes.entry(domain).or_default().push(FactWrite {
                     key: after.key(),
                     body: Some(body),
                 }),
@@ -207,16 +216,16 @@ impl Looks {
     /// Asks the anchors to free the addresses whose claims this host withdrew, once every member has applied the
     /// withdrawal. An address whose claim is still published is never freed, even if the local store marks it as given
     /// up.
-    async fn free(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
+    async fn free_withdrawn(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
         for (domain, mut keys) in by_domain(local, local.membership.keys_being_released().await?) {
-            let look = || Said::read(local, &domain);
-            let Some(said) = self.crashed.look(&domain, root(local, &domain), look) else {
+            let look = || PublishedClaims::read(local, &domain);
+            let Some(published) = self.panicked.catch_panic(&domain, root(local, &domain), look) else {
                 continue;
             };
-            keys.retain(|key| !said.may_name(key));
-            keys.truncate(AT_ONCE);
+            keys.retain(|key| !published.may_contain(key));
+            keys.truncate(RELEASE_BATCH_MAX);
             let scope = Scope::Domain(domain);
-            if keys.is_empty() || !is_obeyed(local, &scope).await {
+            if keys.is_empty() || !is_applied_by_all(local, &scope).await {
                 continue;
             }
             let freed = keys.iter().map(|key| local.membership.free(&scope, key));
@@ -229,12 +238,12 @@ impl Looks {
 }
 
 /// Claims on addresses in use that have so few anchor signatures that removing one anchor could invalidate them.
-type Weak = Vec<(DomainName, AddressClaim)>;
+type WeakClaims = Vec<(DomainName, AddressClaim)>;
 
 /// Groups the keys of address claims by domain. Skips domains that are quarantined for causing a crash, because their
 /// records might crash this task too.
 fn by_domain(local: &LocalEndpoints, keys: Vec<(Scope, String)>) -> BTreeMap<DomainName, Vec<String>> {
-    let quarantined: BTreeSet<DomainName> = local.quarantine.held().into_iter().map(|(domain, _)| domain).collect();
+    let quarantined: BTreeSet<DomainName> = local.quarantine.list().into_iter().map(|(domain, _)| domain).collect();
     let mut by_domain: BTreeMap<DomainName, Vec<String>> = BTreeMap::new();
     for (scope, key) in keys {
         if let Scope::Domain(domain) = scope
@@ -247,24 +256,27 @@ fn by_domain(local: &LocalEndpoints, keys: Vec<(Scope, String)>) -> BTreeMap<Dom
 }
 
 fn root(local: &LocalEndpoints, domain: &DomainName) -> Digest {
-    local.sight.root(&Scope::Domain(domain.clone()))
+    local.views.root(&Scope::Domain(domain.clone()))
 }
 
-impl Idle {
-    /// Records which address claims are unused now, and returns those that have been unused for at least [`REST`].
-    fn due<'a>(&mut self, unused: impl Iterator<Item = &'a Held>, now: Instant) -> Vec<Held> {
+impl IdleClaims {
+    /// Records which address claims are unused now, and returns those that have been unused for at least [`RELEASE_DELAY`].
+    fn due<'a>(&mut self, unused: impl Iterator<Item = &'a ClaimId>, now: Instant) -> Vec<ClaimId> {
         let before = std::mem::take(&mut self.0);
         self.0 = unused
             .map(|held| (held.clone(), before.get(held).copied().unwrap_or(now)))
             .collect();
-        let due = self.0.iter().filter(|(_, since)| now.duration_since(**since) >= REST);
+        let due = self
+            .0
+            .iter()
+            .filter(|(_, since)| now.duration_since(**since) >= RELEASE_DELAY);
         due.map(|(held, _)| held.clone()).collect()
     }
 }
 
 /// Asks every member whether it has applied all facts that this host published in a domain, and returns true if all
 /// have. For cluster-wide facts (`Scope::System`), having received them is enough.
-pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
+pub(crate) async fn is_applied_by_all(local: &LocalEndpoints, scope: &Scope) -> bool {
     let here = local.membership.id();
     let mark = local.membership.read(|replica| {
         let head = replica.head(scope, here)?;
@@ -280,7 +292,7 @@ pub(crate) async fn is_obeyed(local: &LocalEndpoints, scope: &Scope) -> bool {
         return true;
     };
     let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
-    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_MAX).await;
+    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_TIMEOUT).await;
     asked.pending.is_empty() && asked.unreachable.is_empty()
 }
 
@@ -290,28 +302,44 @@ mod tests {
 
     #[test]
     fn domain_whose_scan_panicked_is_skipped_until_its_records_change() {
-        let (mut crashed, red): (_, DomainName) = (Crashed::default(), "red".parse().expect("a name"));
+        let (mut crashed, red): (_, DomainName) = (PanickedDomains::default(), "red".parse().expect("a name"));
         let (before, after) = (Digest::of(&[b"poison"]), Digest::of(&[b"mended"]));
-        assert_eq!(crashed.look::<()>(&red, before, || panic!("deliberate panic")), None);
-        assert_eq!(crashed.look(&red, before, || "looked"), None);
         assert_eq!(
-            crashed.look(&"blue".parse().expect("a name"), before, || "looked"),
+            crashed.catch_panic::<()>(&red, before, || panic!("deliberate panic")),
+            None
+        );
+        assert_eq!(crashed.catch_panic(&red, before, || "looked"), None);
+        assert_eq!(
+            crashed.catch_panic(&"blue".parse().expect("a name"), before, || "looked"),
             Some("looked")
         );
-        assert_eq!(crashed.look(&red, after, || "looked"), Some("looked"));
-        assert_eq!(crashed.look(&red, before, || "looked"), Some("looked"));
+        assert_eq!(crashed.catch_panic(&red, after, || "looked"), Some("looked"));
+        assert_eq!(crashed.catch_panic(&red, before, || "looked"), Some("looked"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn address_is_due_for_release_only_after_staying_unused_for_the_whole_delay() {
-        let (mut idle, start) = (Idle::default(), Instant::now());
+        let (mut idle, start) = (IdleClaims::default(), Instant::now());
         let held = |key: &str| ("red".parse().expect("a name"), key.to_owned());
         let (a, b) = (held("a"), held("b"));
         assert_eq!(idle.due([&a].into_iter(), start), []);
-        assert_eq!(idle.due([&a, &b].into_iter(), start + LOOK), []);
-        assert_eq!(idle.due([&a, &b].into_iter(), start + REST), std::slice::from_ref(&a));
-        assert_eq!(idle.due([&b].into_iter(), start + REST), [], "a is in use again");
-        assert_eq!(idle.due([&a, &b].into_iter(), start + REST + LOOK), [b]);
-        assert_eq!(idle.due([&a].into_iter(), start + 2 * REST + LOOK), [a]);
+        assert_eq!(idle.due([&a, &b].into_iter(), start + SCAN_INTERVAL), []);
+        assert_eq!(
+            idle.due([&a, &b].into_iter(), start + RELEASE_DELAY),
+            std::slice::from_ref(&a)
+        );
+        assert_eq!(
+            idle.due([&b].into_iter(), start + RELEASE_DELAY),
+            [],
+            "a is in use again"
+        );
+        assert_eq!(
+            idle.due([&a, &b].into_iter(), start + RELEASE_DELAY + SCAN_INTERVAL),
+            [b]
+        );
+        assert_eq!(
+            idle.due([&a].into_iter(), start + 2 * RELEASE_DELAY + SCAN_INTERVAL),
+            [a]
+        );
     }
 }

@@ -14,25 +14,25 @@ use super::local::LocalEndpoints;
 
 /// The address claims that this host publishes in a domain, indexed by the key that names the address.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct PublishedClaims {
     pub(super) claims: BTreeMap<String, AddressClaim>,
     /// Whether this software version cannot decode one of the claims. That claim could be for any address.
     is_partly_unreadable: bool,
 }
 
-impl Said {
+impl PublishedClaims {
     pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
         let (here, scope) = (local.membership.id(), Scope::Domain(domain.clone()));
         local
             .membership
-            .read(|replica| Self::of(replica.facts_from(&scope, here)))
+            .read(|replica| Self::from_facts(replica.facts_from(&scope, here)))
     }
 
-    fn of<'a>(facts: impl Iterator<Item = &'a Fact>) -> Self {
+    fn from_facts<'a>(facts: impl Iterator<Item = &'a Fact>) -> Self {
         let mut all = Self::default();
         for fact in facts.filter(|fact| FactKind::AddressClaim.matches(&fact.key)) {
             match fact.body.as_ref().map(AddressClaim::decode) {
-                Some(Ok(said)) => drop(all.claims.insert(said.claim.key.to_string(), said)),
+                Some(Ok(claim)) => drop(all.claims.insert(claim.claim.key.to_string(), claim)),
                 Some(Err(_)) => all.is_partly_unreadable = true,
                 None => {}
             }
@@ -41,7 +41,7 @@ impl Said {
     }
 
     /// Whether the claims include one on the address that `key` names. Also true if any claim cannot be decoded.
-    pub(super) fn may_name(&self, key: &str) -> bool {
+    pub(super) fn may_contain(&self, key: &str) -> bool {
         self.is_partly_unreadable || self.claims.contains_key(key)
     }
 }
@@ -49,24 +49,24 @@ impl Said {
 /// The records that decide which of this host's claimed addresses in a domain are in use. If a record cannot be
 /// decoded, the addresses that depend on it count as in use.
 #[derive(Debug)]
-pub(super) struct Ground {
-    said: Said,
+pub(super) struct AddressUse {
+    published: PublishedClaims,
     pub(super) view: Option<View>,
     /// Whether the Domain object exists, even if it cannot be decoded.
-    is_there: bool,
+    domain_exists: bool,
 }
 
-impl Ground {
+impl AddressUse {
     pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
-        let (view, key) = (local.sight.read(domain).view, Kind::Domain.key(domain));
+        let (view, key) = (local.views.read(domain).view, Kind::Domain.key(domain));
         let is_there = local.membership.read(|replica| {
             let object = replica.intent(&Scope::Domain(domain.clone()), &key);
             object.is_some_and(|versions| versions.visible().body.is_some())
         });
         Self {
-            said: Said::read(local, domain),
+            published: PublishedClaims::read(local, domain),
             view,
-            is_there,
+            domain_exists: is_there,
         }
     }
 
@@ -82,17 +82,17 @@ impl Ground {
         let unused = keys.into_iter().filter(|key| !self.uses(key) && !blocks.contains(key));
         unused
             .map(|key| {
-                let said = self.said.claims.get(&key).map(AddressClaim::key);
-                (key, said)
+                let fact_key = self.published.claims.get(&key).map(AddressClaim::key);
+                (key, fact_key)
             })
             .collect()
     }
 
     /// The published claims whose address is in use, and for which `lacks` reports too few anchor signatures.
-    pub(super) fn weak(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
-        let said = self.said.claims.iter();
-        let weak = said.filter(|(key, said)| lacks(said) && self.uses(key));
-        weak.map(|(_, said)| said.clone()).collect()
+    pub(super) fn weak_claims(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
+        let published = self.published.claims.iter();
+        let weak = published.filter(|(key, published)| lacks(published) && self.uses(key));
+        weak.map(|(_, published)| published.clone()).collect()
     }
 
     /// Whether the claimed address that `key` names must be kept. That is so in three cases:
@@ -102,27 +102,27 @@ impl Ground {
     ///   back.
     /// * The claim, or its Domain, Network or Endpoint, cannot be decoded.
     fn uses(&self, key: &str) -> bool {
-        let Some(said) = self.said.claims.get(key) else {
-            return self.said.is_partly_unreadable;
+        let Some(claim) = self.published.claims.get(key) else {
+            return self.published.is_partly_unreadable;
         };
         let Some(view) = &self.view else {
-            return self.is_there;
+            return self.domain_exists;
         };
         let is_unreadable = |kind, name: &str| view.unreadable.contains_key(&(kind, name.to_owned()));
-        if is_unreadable(Kind::Endpoint, &said.endpoint) || is_unreadable(Kind::Network, &said.network) {
+        if is_unreadable(Kind::Endpoint, &claim.endpoint) || is_unreadable(Kind::Network, &claim.network) {
             return true;
         }
-        let Ok(endpoint) = said.endpoint.parse::<EndpointName>() else {
+        let Ok(endpoint) = claim.endpoint.parse::<EndpointName>() else {
             return false;
         };
         let lacks = || {
             let subnets = view.subnets_without_address(&endpoint);
             subnets
                 .into_iter()
-                .any(|subnet| IpNet::V4(subnet).contains(&said.address))
+                .any(|subnet| IpNet::V4(subnet).contains(&claim.address))
         };
         view.endpoints.get(&endpoint).is_some_and(|seen| {
-            seen.spec.network.as_str() == &*said.network && (seen.claimed.contains(&said.address) || lacks())
+            seen.spec.network.as_str() == &*claim.network && (seen.claimed.contains(&claim.address) || lacks())
         })
     }
 }
@@ -165,23 +165,26 @@ mod tests {
             holder: NodeId::of_key(&[1; 32]),
             witnesses: Vec::new(),
         };
-        let said = AddressClaim {
+        let address_claim = AddressClaim {
             network: "lan".to_owned(),
             endpoint: "web".to_owned(),
             address: "10.0.0.7".parse().expect("an address"),
             claim,
         };
-        fact(&said.key(), Some(said.encode().expect("within the size limit")))
+        fact(
+            &address_claim.key(),
+            Some(address_claim.encode().expect("within the size limit")),
+        )
     }
 
     /// Builds a test domain in which the endpoint `web` has claimed 10.0.0.7. `objects` lists the kinds of objects that
     /// exist, and `unreadable` those that cannot be decoded.
-    fn ground(objects: &[&str], unreadable: &[&str]) -> Ground {
-        ground_if(objects, unreadable, true)
+    fn inputs(objects: &[&str], unreadable: &[&str]) -> AddressUse {
+        inputs_with_validity(objects, unreadable, true)
     }
 
     /// Builds a test domain with one address claim, whose signatures are valid only if `counts` is true.
-    fn ground_if(objects: &[&str], unreadable: &[&str], counts: bool) -> Ground {
+    fn inputs_with_validity(objects: &[&str], unreadable: &[&str], counts: bool) -> AddressUse {
         let object = |kind: &&str| {
             let text = match *kind {
                 "Domain" => "{kind: Domain, name: red, spec: {}}",
@@ -217,52 +220,55 @@ mod tests {
         let (intents, fact): (Vec<_>, _) = (objects.iter().map(object).collect(), claim());
         let domain = "red".parse().expect("a name");
         let cluster = Cluster::default();
-        Ground {
+        AddressUse {
             view: View::of(&domain, &intents, [&fact], &cluster, &|_| counts.then_some(1)),
-            said: Said::of([&fact].into_iter()),
-            is_there: objects.contains(&"Domain"),
+            published: PublishedClaims::from_facts([&fact].into_iter()),
+            domain_exists: objects.contains(&"Domain"),
         }
     }
 
     #[test]
     fn address_counts_as_in_use_if_its_records_cannot_be_decoded() {
         let all = ["Domain", "Network", "Endpoint"];
-        assert!(ground(&all, &[]).uses(&key("10.0.0.7")));
-        assert!(!ground(&all, &[]).uses(&key("10.0.0.8")), "this address is not claimed");
+        assert!(inputs(&all, &[]).uses(&key("10.0.0.7")));
+        assert!(!inputs(&all, &[]).uses(&key("10.0.0.8")), "this address is not claimed");
         for kind in all {
-            assert!(ground(&all, &[kind]).uses(&key("10.0.0.7")), "{kind}");
+            assert!(inputs(&all, &[kind]).uses(&key("10.0.0.7")), "{kind}");
             let others: Vec<_> = all.into_iter().filter(|other| *other != kind).collect();
-            assert!(!ground(&others, &[]).uses(&key("10.0.0.7")), "{kind} is deleted");
+            assert!(!inputs(&others, &[]).uses(&key("10.0.0.7")), "{kind} is deleted");
         }
         let mut later = claim();
         later.body.as_mut().expect("the fact has a body").version = u16::MAX;
-        let unreadable = Ground {
-            said: Said::of([&later].into_iter()),
-            ..ground(&all, &[])
+        let unreadable = AddressUse {
+            published: PublishedClaims::from_facts([&later].into_iter()),
+            ..inputs(&all, &[])
         };
         assert!(unreadable.uses(&key("10.0.0.7")), "a newer version wrote the claim");
-        assert!(unreadable.said.may_name(&key("10.0.0.7")));
+        assert!(unreadable.published.may_contain(&key("10.0.0.7")));
     }
 
     #[test]
     fn address_with_invalid_claim_is_kept_while_its_endpoint_has_no_other() {
         let all = ["Domain", "Network", "Endpoint"];
         for counts in [true, false] {
-            let ground = ground_if(&all, &[], counts);
-            assert!(ground.uses(&key("10.0.0.7")), "{counts}");
-            assert_eq!(ground.weak(|_| false), []);
-            let weak = ground.weak(|_| true);
+            let address_use = inputs_with_validity(&all, &[], counts);
+            assert!(address_use.uses(&key("10.0.0.7")), "{counts}");
+            assert_eq!(address_use.weak_claims(|_| false), []);
+            let weak = address_use.weak_claims(|_| true);
             assert_eq!(
                 weak.iter().map(|said| said.address.to_string()).collect::<Vec<_>>(),
                 ["10.0.0.7"]
             );
         }
-        assert_eq!(ground_if(&["Domain", "Network"], &[], false).weak(|_| true), []);
+        assert_eq!(
+            inputs_with_validity(&["Domain", "Network"], &[], false).weak_claims(|_| true),
+            []
+        );
     }
 
     #[test]
     fn allocation_tries_the_endpoints_previous_address_first() {
-        let view = ground(&["Domain", "Network", "Endpoint"], &[]).view.expect("a domain");
+        let view = inputs(&["Domain", "Network", "Endpoint"], &[]).view.expect("a domain");
         let (web, subnet) = ("web".parse().expect("a name"), "10.0.0.0/24".parse().expect("a subnet"));
         // An address in another subnet, the router address, and a usable address.
         let had = ["10.9.0.9", "10.0.0.1", "10.0.0.200"].map(|address| address.parse().expect("an address"));
@@ -275,8 +281,8 @@ mod tests {
     fn address_counts_as_claimed_until_its_claim_is_withdrawn() {
         let (there, mut withdrawn) = (claim(), claim());
         withdrawn.body = None;
-        assert!(Said::of([&there].into_iter()).may_name(&key("10.0.0.7")));
-        assert!(!Said::of([&there].into_iter()).may_name(&key("10.0.0.8")));
-        assert!(!Said::of([&withdrawn].into_iter()).may_name(&key("10.0.0.7")));
+        assert!(PublishedClaims::from_facts([&there].into_iter()).may_contain(&key("10.0.0.7")));
+        assert!(!PublishedClaims::from_facts([&there].into_iter()).may_contain(&key("10.0.0.8")));
+        assert!(!PublishedClaims::from_facts([&withdrawn].into_iter()).may_contain(&key("10.0.0.7")));
     }
 }

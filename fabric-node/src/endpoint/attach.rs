@@ -12,23 +12,23 @@ use overlay::view::workload::{Learned, Standby};
 use overlay::view::{EndpointView, View};
 use tokio::time::Instant;
 
-use super::address_claim::{Before, claims, witnesses};
+use super::address_claim::{PreviousAddresses, claim_addresses, wait_for_quorum};
 use super::local::LocalEndpoints;
 use super::moves::{self, Next};
 use super::{binding, conntrack, placement, standby};
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Attach, Attached};
-use crate::display::{missing, no_domain};
-use crate::reconcile::applied::{Force, Target};
-use crate::reconcile::withdraw::Own;
+use crate::display::{domain_not_found, object_not_found};
+use crate::reconcile::applied::{AppliedState, Target};
+use crate::reconcile::withdraw::LocalFacts;
 use crate::rpc;
 
 /// Timeout for the local datapath to apply an attachment.
-pub(super) const HERE_MAX: Duration = Duration::from_secs(10);
+pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer to wait for a port that is still not ready after the datapath's first attempt to program it.
-const SETTLE_MAX: Duration = Duration::from_secs(2);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the other hosts to confirm an attachment.
-const OTHERS_MAX: Duration = Duration::from_secs(1);
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What triggered the attaching of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) async fn attach(
     name: &Label,
     how: Attach,
 ) -> Result<Attached, ApiError> {
-    let (standby, binding) = (how.standby, binding::of(how)?);
+    let (standby, binding) = (how.standby, binding::from_request(how)?);
     local.membership.check_member()?;
     match standby {
         true => standby::prepare(local, domain, name, binding).await,
@@ -61,13 +61,13 @@ pub(super) async fn bind(
     binding: Binding,
     cause: Cause,
 ) -> Result<Attached, ApiError> {
-    let _turn = local.writes.attach(domain, name).await;
-    let view = local.sight.read(domain).view.ok_or_else(|| no_domain(domain))?;
+    let _guard = local.writes.lock_endpoint(domain, name).await;
+    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
     placement::check(local, &view, name, &binding)?;
     if cause == Cause::Request {
-        fits(local, &view, name, &binding).await?;
+        check_move(local, &view, name, &binding).await?;
     }
-    witnesses(local, &view, name).await?;
+    wait_for_quorum(local, &view, name).await?;
     if let Binding::Namespace { path, .. } = &binding
         && path.starts_with("/proc")
     {
@@ -79,36 +79,41 @@ pub(super) async fn bind(
         local.context.reconcile.with_datapath(expect).await?;
     }
     let migrates = conntrack::transfer(local, &view, name, cause).await;
-    let said = say(local, domain, name, binding, cause, migrates).await?;
+    let published = publish(local, domain, name, binding, cause, migrates).await?;
     let asked = Instant::now();
-    let port = match local_port(local, domain, name, asked + HERE_MAX).await {
+    let port = match wait_for_port(local, domain, name, asked + LOCAL_TIMEOUT).await {
         Ok(port) => port,
         Err(error) => {
-            take_back(local, domain, name, &said).await?;
+            roll_back(local, domain, name, &published).await?;
             return Err(error);
         }
     };
-    let mut warnings: Vec<String> = said.moved.into_iter().collect();
-    warnings.extend(confirmed(local, domain, &said.marks, asked + OTHERS_MAX).await);
-    let view = local.sight.read(domain).view.ok_or_else(|| no_domain(domain))?;
+    let mut warnings: Vec<String> = published.move_notice.into_iter().collect();
+    warnings.extend(wait_for_other_hosts(local, domain, &published.marks, asked + REMOTE_TIMEOUT).await);
+    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
     Ok(Attached {
         warnings,
-        ..result(local, &view, name, port)?
+        ..describe_port(local, &view, name, port)?
     })
 }
 
 /// Builds the API response to an attach. `port` is the name of the endpoint's interface on the host side.
-pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: String) -> Result<Attached, ApiError> {
+pub(super) fn describe_port(
+    local: &LocalEndpoints,
+    view: &View,
+    name: &Label,
+    port: String,
+) -> Result<Attached, ApiError> {
     let domain = &view.domain;
     let seen = view
         .endpoints
         .get(name)
-        .ok_or_else(|| missing(Kind::Endpoint, domain, name))?;
+        .ok_or_else(|| object_not_found(Kind::Endpoint, domain, name))?;
     let workload = local.context.reconcile.directory.find(domain, name);
     Ok(Attached {
         domain: domain.to_string(),
         endpoint: name.to_string(),
-        node: local.sight.name(),
+        node: local.views.node_name(),
         interface: port,
         mac: seen.spec.mac.map(|mac| mac.to_string()).unwrap_or_default(),
         addresses: addresses(view, seen),
@@ -122,52 +127,61 @@ pub(super) fn result(local: &LocalEndpoints, view: &View, name: &Label, port: St
 }
 
 /// The facts that an attach published, and the data needed to roll them back if the attach fails.
-struct Said {
+struct Published {
     marks: Vec<Mark>,
     /// The attachment that was published. `None` if the endpoint was already attached here in the same way.
     attachment: Option<Attachment>,
     /// The endpoint's previous attachment, if that was on this host.
-    before: Option<Attachment>,
+    previous: Option<Attachment>,
     /// A message for the user about where the endpoint was before.
-    moved: Option<String>,
+    move_notice: Option<String>,
 }
 
 /// Rolls back a failed attach: the endpoint is detached again, or returns to its previous workload.
-async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &Said) -> Result<(), ApiError> {
-    let Some(failed) = &said.attachment else {
+async fn roll_back(
+    local: &LocalEndpoints,
+    domain: &Label,
+    name: &Label,
+    published: &Published,
+) -> Result<(), ApiError> {
+    let Some(failed) = &published.attachment else {
         return Ok(());
     };
-    let turn = local.writes.lock().await;
+    let guard = local.writes.lock().await;
     let (scope, key) = (Scope::Domain(domain.clone()), Attachment::key(name));
     let here = local.membership.id();
-    let stands = local.membership.read(|replica| {
+    let current = local.membership.read(|replica| {
         let fact = replica.fact(&scope, here, &key)?;
         Attachment::decode(fact.body.as_ref()?).ok()
     });
-    if stands.as_ref() != Some(failed) {
+    if current.as_ref() != Some(failed) {
         // Another attach, a detach or a delete has changed the attachment since. Do not undo that.
         return Ok(());
     }
-    let body = match &said.before {
-        Some(before) => Some(moves::back(before, failed).encode()?),
+    let body = match &published.previous {
+        Some(before) => Some(moves::roll_back(before, failed).encode()?),
         // The endpoint came from another host. Deleting this host's attachment puts that host's back in effect, if it
         // still exists.
-        None if said.moved.is_some() => None,
+        None if published.move_notice.is_some() => None,
         None => local.membership.read(|replica| {
-            let own = Own {
+            let own = LocalFacts {
                 replica,
                 scope: &scope,
                 here,
             };
-            own.left(&key, failed.counter)
+            own.detachment(&key, failed.counter)
         }),
     };
     let mark = local
         .membership
         .write_facts(scope, vec![FactWrite { key, body }])
         .await?;
-    drop(turn);
-    if !local.context.await_applied(&[mark], Instant::now() + HERE_MAX).await {
+    drop(guard);
+    if !local
+        .context
+        .await_applied(&[mark], Instant::now() + LOCAL_TIMEOUT)
+        .await
+    {
         tracing::warn!(%domain, endpoint = %name, "a failed attach was rolled back, but the datapath is not updated yet");
     }
     Ok(())
@@ -176,7 +190,7 @@ async fn take_back(local: &LocalEndpoints, domain: &Label, name: &Label, said: &
 /// Asks the datapath whether it can use the interface or namespace, before an endpoint is moved here from another host.
 /// That host disconnects its workload as soon as the move is published, so a failed move would leave the endpoint
 /// attached nowhere.
-async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Result<(), ApiError> {
+async fn check_move(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Result<(), ApiError> {
     let domain = &view.domain;
     let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host == local.membership.id()) {
@@ -184,12 +198,12 @@ async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
     }
     // Let the datapath catch up first: an endpoint that was just detached may still occupy the interface.
     let target = local.context.target(domain);
-    let mut force = local.context.reconcile.force();
-    let obeyed = force.wait_for(|force| force.reached(domain, target));
-    if tokio::time::timeout(SETTLE_MAX, obeyed).await.is_err() {
+    let mut applied = local.context.reconcile.applied();
+    let reached = applied.wait_for(|applied| applied.reached(domain, target));
+    if tokio::time::timeout(SETTLE_TIMEOUT, reached).await.is_err() {
         tracing::debug!(%domain, endpoint = %name, "moved here while the datapath is behind");
     }
-    match local.context.reconcile.check(domain, name, binding).await? {
+    match local.context.reconcile.check_binding(domain, name, binding).await? {
         None => Ok(()),
         Some(why) => Err(ApiError::refused(format!(
             "{domain}/{name} cannot move here and stays where it is: {why}"
@@ -198,18 +212,18 @@ async fn fits(local: &LocalEndpoints, view: &View, name: &Label, binding: &Bindi
 }
 
 /// Checks that the endpoint may be attached here, claims its addresses, and publishes the attachment as a fact.
-async fn say(
+async fn publish(
     local: &LocalEndpoints,
     domain: &Label,
     name: &Label,
     binding: Binding,
     cause: Cause,
     migrates: bool,
-) -> Result<Said, ApiError> {
-    let _turn = local.writes.lock().await;
-    let view = local.sight.read(domain).view.ok_or_else(|| no_domain(domain))?;
+) -> Result<Published, ApiError> {
+    let _guard = local.writes.lock().await;
+    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
     let seen = placement::check(local, &view, name, &binding)?;
-    let mut writes = claims(local, &view, name, Before::default()).await?;
+    let mut writes = claim_addresses(local, &view, name, PreviousAddresses::default()).await?;
     let here = local.membership.id();
     let mut current = seen.attachment.clone();
     if cause == Cause::Cutover {
@@ -231,14 +245,14 @@ async fn say(
             body: Some(seen.learned.encode()?),
         });
     }
-    let mut said = None;
+    let mut published = None;
     let stamp = local.membership.stamp();
     let ended = seen.detached.map_or(0, |(counter, _)| counter);
     match moves::next(current.as_ref(), ended, here, binding, stamp)
         .map_err(|error| ApiError::try_again(format!("{domain}/{name} cannot be attached: {error}")))?
     {
-        Next::Same => {}
-        Next::Say(mut attachment) => {
+        Next::Unchanged => {}
+        Next::Publish(mut attachment) => {
             if migrates && attachment.moves.is_empty() {
                 attachment.moves.push(stamp);
             }
@@ -246,7 +260,7 @@ async fn say(
                 key: Attachment::key(name),
                 body: Some(attachment.encode()?),
             });
-            said = Some(attachment);
+            published = Some(attachment);
         }
     }
     let marks = match writes.is_empty() {
@@ -262,53 +276,53 @@ async fn say(
     let moved = seen
         .attachment
         .as_ref()
-        .filter(|_| said.is_some())
+        .filter(|_| published.is_some())
         .map(|(host, former)| {
             let host = local
-                .sight
-                .names()
+                .views
+                .node_names()
                 .get(host)
                 .map_or_else(|| host.to_string(), ToString::to_string);
             let place = binding::describe(&former.binding);
             format!("moved from {host}, where {place} had it until now")
         });
-    Ok(Said {
-        moved,
+    Ok(Published {
+        move_notice: moved,
         marks,
-        attachment: said,
-        before: before.map(|(_, attachment)| attachment.clone()),
+        attachment: published,
+        previous: before.map(|(_, attachment)| attachment.clone()),
     })
 }
 
 /// Waits until the workload's port is programmed, and returns the name of its host-side interface.
-pub(super) async fn local_port(
+pub(super) async fn wait_for_port(
     local: &LocalEndpoints,
     domain: &Label,
     name: &Label,
     deadline: Instant,
 ) -> Result<String, ApiError> {
     let target = local.context.target(domain);
-    let mut force = local.context.reconcile.force();
+    let mut applied = local.context.reconcile.applied();
     // Allow the datapath until `deadline` for its first attempt at the port, which may be slow. Retries seldom have a
     // different result, so wait only briefly for them.
-    let first = force.wait_for(|force| force.reached(domain, target));
+    let first = applied.wait_for(|applied| applied.reached(domain, target));
     let reached = matches!(tokio::time::timeout_at(deadline, first).await, Ok(Ok(_)));
     let deadline = if reached {
-        deadline.min(Instant::now() + SETTLE_MAX)
+        deadline.min(Instant::now() + SETTLE_TIMEOUT)
     } else {
         Instant::now()
     };
-    let programmed = force.wait_for(|force| side(force, domain, name, target).is_some());
-    if let Ok(Ok(force)) = tokio::time::timeout_at(deadline, programmed).await
-        && let Some(side) = side(&force, domain, name, target)
+    let programmed = applied.wait_for(|applied| host_interface(applied, domain, name, target).is_some());
+    if let Ok(Ok(applied)) = tokio::time::timeout_at(deadline, programmed).await
+        && let Some(side) = host_interface(&applied, domain, name, target)
     {
         return Ok(side);
     }
-    let force = local.context.reconcile.force();
-    let force = force.borrow();
-    let why = obstacle(&force, domain, name, target);
+    let applied = local.context.reconcile.applied();
+    let applied = applied.borrow();
+    let why = failure_reason(&applied, domain, name, target);
     let message = format!("{domain}/{name} could not be programmed here: {why}");
-    Err(match force.port(domain, name, target) {
+    Err(match applied.port(domain, name, target) {
         // The interface or namespace is unusable, and a retry does not help until its owner fixes it.
         Some(PortState::Waiting(_)) => ApiError::refused(message),
         Some(PortState::Programmed { .. }) | None => ApiError::try_again(message),
@@ -316,25 +330,25 @@ pub(super) async fn local_port(
 }
 
 /// The name of the endpoint's interface on the host side. `None` until the datapath has programmed its port.
-fn side(force: &Force, domain: &Label, name: &Label, target: Target) -> Option<String> {
-    match force.port(domain, name, target)? {
+fn host_interface(applied: &AppliedState, domain: &Label, name: &Label, target: Target) -> Option<String> {
+    match applied.port(domain, name, target)? {
         PortState::Programmed { name, .. } => Some(name.clone()),
         PortState::Waiting(_) => None,
     }
 }
 
 /// Explains to the user why the datapath has not programmed the endpoint's port.
-fn obstacle(force: &Force, domain: &Label, name: &Label, target: Target) -> String {
-    match (force.port(domain, name, target), force.failures.get(domain)) {
+fn failure_reason(applied: &AppliedState, domain: &Label, name: &Label, target: Target) -> String {
+    match (applied.port(domain, name, target), applied.failures.get(domain)) {
         (Some(PortState::Waiting(why)), _) | (None, Some(why)) => why.clone(),
-        _ if !force.reached(domain, target) => "timed out waiting for the datapath".to_owned(),
-        (Some(PortState::Programmed { .. }) | None, _) => conditions(force, domain, name),
+        _ if !applied.reached(domain, target) => "timed out waiting for the datapath".to_owned(),
+        (Some(PortState::Programmed { .. }) | None, _) => conditions(applied, domain, name),
     }
 }
 
-fn conditions(force: &Force, domain: &Label, name: &Label) -> String {
-    let in_force = force.domains.get(domain);
-    let found = in_force.and_then(|it| it.conditions.get(&(Kind::Endpoint, name.to_string())));
+fn conditions(applied: &AppliedState, domain: &Label, name: &Label) -> String {
+    let applied_domain = applied.domains.get(domain);
+    let found = applied_domain.and_then(|it| it.conditions.get(&(Kind::Endpoint, name.to_string())));
     let messages: Vec<&str> = found
         .into_iter()
         .flatten()
@@ -349,7 +363,12 @@ fn conditions(force: &Force, domain: &Label, name: &Label) -> String {
 
 /// Waits until the domain's other hosts confirm that they have applied the writes in `marks`. Returns a warning that
 /// names the hosts that miss the deadline.
-async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadline: Instant) -> Vec<String> {
+async fn wait_for_other_hosts(
+    local: &LocalEndpoints,
+    domain: &Label,
+    marks: &[Mark],
+    deadline: Instant,
+) -> Vec<String> {
     let context = &local.context;
     let mut hosts = context.hosts(domain);
     hosts.remove(&local.membership.id());
@@ -359,7 +378,7 @@ async fn confirmed(local: &LocalEndpoints, domain: &Label, marks: &[Mark], deadl
     }
     vec![format!(
         "not confirmed within {} s by {}: first packets to and from there may be lost",
-        OTHERS_MAX.as_secs(),
+        REMOTE_TIMEOUT.as_secs(),
         programmed.pending.join(", ")
     )]
 }

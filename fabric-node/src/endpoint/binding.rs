@@ -21,11 +21,11 @@ const DEFAULT_NAME: &str = "eth0";
 const NAME_MAX: usize = 15;
 
 /// Extracts the interface or network namespace that an attach request names, and checks that it exists and is usable.
-pub(crate) fn of(how: Attach) -> Result<Binding, ApiError> {
+pub(crate) fn from_request(how: Attach) -> Result<Binding, ApiError> {
     let binding = parse(how)?;
     match &binding {
-        Binding::Interface { name } => interface_is_fit(name)?,
-        Binding::Namespace { path, .. } => is_namespace(path)?,
+        Binding::Interface { name } => check_interface(name)?,
+        Binding::Namespace { path, .. } => check_namespace(path)?,
     }
     Ok(binding)
 }
@@ -81,19 +81,19 @@ fn namespace_path(netns: &str) -> Result<PathBuf, ApiError> {
 /// Rejects a missing interface, the loopback interface, and one with an IP address of the host. The datapath would
 /// refuse them too, but only after the attachment is published, when a previous host has already disconnected its
 /// workload.
-fn interface_is_fit(name: &str) -> Result<(), ApiError> {
+fn check_interface(name: &str) -> Result<(), ApiError> {
     if nix::net::if_::if_nametoindex(name).is_err() {
         return Err(ApiError::not_found(format!(
             "there is no interface {name} on this host; make it first"
         )));
     }
-    let said = nix::ifaddrs::getifaddrs().map_err(|error| ApiError::internal(format!("interfaces: {error}")))?;
-    for its in said.filter(|its| its.interface_name == name) {
-        if its.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
+    let interfaces = nix::ifaddrs::getifaddrs().map_err(|error| ApiError::internal(format!("interfaces: {error}")))?;
+    for entry in interfaces.filter(|entry| entry.interface_name == name) {
+        if entry.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
             let message = format!("{name} is the loopback interface: name a tap or a veth");
             return Err(ApiError::refused(message));
         }
-        if let Some(ip) = its.address.as_ref().and_then(host_address) {
+        if let Some(ip) = entry.address.as_ref().and_then(host_address) {
             return Err(ApiError::refused(format!(
                 "the interface {name} has the host's address {ip}: remove the address, or name a tap or a veth"
             )));
@@ -110,10 +110,10 @@ fn host_address(address: &SockaddrStorage) -> Option<IpAddr> {
     ipv4.or(ipv6)
 }
 
-fn is_namespace(path: &Path) -> Result<(), ApiError> {
+fn check_namespace(path: &Path) -> Result<(), ApiError> {
     let shown = path.display();
     match nix::sys::statfs::statfs(path) {
-        Ok(found) if found.filesystem_type() == nix::sys::statfs::NSFS_MAGIC && is_for_networks(path) => Ok(()),
+        Ok(found) if found.filesystem_type() == nix::sys::statfs::NSFS_MAGIC && is_network_namespace(path) => Ok(()),
         Ok(_) => Err(ApiError::refused(format!("{shown} is not a network namespace"))),
         Err(nix::errno::Errno::ENOENT | nix::errno::Errno::ENOTDIR) => Err(ApiError::not_found(format!(
             "there is no network namespace {shown}; make it with `ip netns add`"
@@ -123,7 +123,7 @@ fn is_namespace(path: &Path) -> Result<(), ApiError> {
 }
 
 /// Whether `path` may be a network namespace: false only if it is a link that names another type of namespace.
-fn is_for_networks(path: &Path) -> bool {
+fn is_network_namespace(path: &Path) -> bool {
     let name = std::fs::read_link(path).unwrap_or_default();
     let kind = name.to_string_lossy();
     // A link in /proc names the namespace type. Bind mounts, as made by `ip netns`, are checked by the datapath.
@@ -188,23 +188,26 @@ mod tests {
 
     #[test]
     fn missing_or_unsuitable_interface_or_namespace_is_rejected() {
-        let gone = of(netns("no-such-namespace", None)).expect_err("missing");
+        let gone = from_request(netns("no-such-namespace", None)).expect_err("missing");
         assert_eq!(gone.code, Code::NotFound);
         assert!(gone.message.contains("/run/netns/no-such-namespace"), "{gone}");
-        let file = of(netns("/etc/passwd", None)).expect_err("no namespace");
+        let file = from_request(netns("/etc/passwd", None)).expect_err("no namespace");
         assert_eq!(file.code, Code::Refused);
         let tap = Attach {
             interface: Some("no-such-tap".to_owned()),
             ..Attach::default()
         };
-        assert_eq!(of(tap).expect_err("missing").code, Code::NotFound);
-        of(netns("/proc/self/ns/net", None)).expect("this process has a namespace");
-        let pid = of(netns("/proc/self/ns/pid", None)).expect_err("another kind of namespace");
+        assert_eq!(from_request(tap).expect_err("missing").code, Code::NotFound);
+        from_request(netns("/proc/self/ns/net", None)).expect("this process has a namespace");
+        let pid = from_request(netns("/proc/self/ns/pid", None)).expect_err("another kind of namespace");
         assert_eq!(pid.code, Code::Refused);
         let loopback = Attach {
             interface: Some("lo".to_owned()),
             ..Attach::default()
         };
-        assert_eq!(of(loopback).expect_err("loopback is refused").code, Code::Refused);
+        assert_eq!(
+            from_request(loopback).expect_err("loopback is refused").code,
+            Code::Refused
+        );
     }
 }

@@ -6,14 +6,14 @@ use overlay::fact::{Attachment, Binding};
 use overlay::object::Kind;
 use tokio::time::Instant;
 
-use super::attach::HERE_MAX;
+use super::attach::LOCAL_TIMEOUT;
 use super::local::LocalEndpoints;
 use super::placement::bound_to;
 use crate::api::types::Detached;
 use crate::api::types::Release;
 use crate::api::types::error::ApiError;
 use crate::display::title;
-use crate::reconcile::withdraw::Own;
+use crate::reconcile::withdraw::LocalFacts;
 use overlay::view::workload::Standby;
 
 /// Detaches an endpoint from this host. Fails if the endpoint is attached on another host or does not exist.
@@ -22,7 +22,7 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     if released.was_attached {
         return Ok(released);
     }
-    let seen = local.sight.read(domain);
+    let seen = local.views.read(domain);
     let endpoint = seen.view.as_ref().and_then(|view| view.endpoints.get(name));
     let endpoint = endpoint.ok_or_else(|| {
         let what = title(Kind::Endpoint, domain, name);
@@ -31,8 +31,8 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     match &endpoint.attachment {
         Some((host, _)) => {
             let host = local
-                .sight
-                .names()
+                .views
+                .node_names()
                 .get(host)
                 .map_or_else(|| host.to_string(), ToString::to_string);
             Err(ApiError::refused(format!(
@@ -51,11 +51,11 @@ pub(crate) async fn release(
     name: &Label,
     only: &Release,
 ) -> Result<Detached, ApiError> {
-    let turn = local.writes.lock().await;
+    let guard = local.writes.lock().await;
     let (scope, here) = (Scope::Domain(domain.clone()), local.membership.id());
     let only = only.interface.clone().map(|name| Binding::Interface { name });
     let writes: Vec<FactWrite> = local.membership.read(|replica| {
-        let own = Own {
+        let own = LocalFacts {
             replica,
             scope: &scope,
             here,
@@ -73,8 +73,12 @@ pub(crate) async fn release(
     let was_attached = !writes.is_empty();
     if was_attached {
         let mark = local.membership.write_facts(scope, writes).await?;
-        drop(turn);
-        if !local.context.await_applied(&[mark], Instant::now() + HERE_MAX).await {
+        drop(guard);
+        if !local
+            .context
+            .await_applied(&[mark], Instant::now() + LOCAL_TIMEOUT)
+            .await
+        {
             return Err(ApiError::try_again(
                 "withdrawn, but its interface is not detached yet; see `fabricctl status`",
             ));

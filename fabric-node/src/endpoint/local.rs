@@ -8,17 +8,17 @@ use overlay::view::workload::SINCE;
 use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
-use crate::reconcile::views::Sight;
-use crate::write_lock::Turns;
+use crate::reconcile::views::ViewReader;
+use crate::write_lock::WriteLock;
 
 /// Handles to the parts of the daemon that endpoint operations use.
 #[derive(Debug)]
 pub(crate) struct LocalEndpoints {
     pub(crate) membership: Membership,
-    pub(crate) sight: Sight,
+    pub(crate) views: ViewReader,
     pub(crate) context: Context,
     /// The write lock. It is held from validating a change until the change is written, so that nothing intervenes.
-    pub(crate) writes: Arc<Turns>,
+    pub(crate) writes: Arc<WriteLock>,
     pub(crate) quarantine: Quarantine,
 }
 

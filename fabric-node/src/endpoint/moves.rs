@@ -17,7 +17,7 @@ const MOVES_IN_WINDOW: usize = 4;
 /// The period within which an endpoint may move between hosts at most [`MOVES_IN_WINDOW`] times.
 const WINDOW: Duration = Duration::from_secs(180);
 /// How many of an endpoint's latest moves between hosts have their time recorded in its attachment.
-const STAMPS: usize = 5;
+const MOVE_HISTORY_LEN: usize = 5;
 
 /// An attach was refused because the endpoint has recently moved between hosts too often.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,9 +31,9 @@ pub(crate) struct TooManyMoves {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Nothing needs publishing: the endpoint is already attached to the same interface or namespace on this host.
-    Same,
+    Unchanged,
     /// This new attachment must be published.
-    Say(Attachment),
+    Publish(Attachment),
 }
 
 /// Computes the attachment that this host must publish to attach an endpoint. Its counter is one above that of
@@ -47,18 +47,18 @@ pub(crate) fn next(
     now: Stamp,
 ) -> Result<Next, TooManyMoves> {
     let Some((host, attachment)) = current else {
-        return Ok(Next::Say(Attachment {
+        return Ok(Next::Publish(Attachment {
             counter: ended.saturating_add(1),
             moves: Vec::new(),
             binding,
         }));
     };
     if *host == here && attachment.binding == binding {
-        return Ok(Next::Same);
+        return Ok(Next::Unchanged);
     }
     let counter = attachment.counter.saturating_add(1);
     if *host == here {
-        return Ok(Next::Say(Attachment {
+        return Ok(Next::Publish(Attachment {
             counter,
             moves: attachment.moves.clone(),
             binding,
@@ -72,9 +72,9 @@ pub(crate) fn next(
         let wait = (oldest.min(now.millis) + window - now.millis).div_ceil(1000);
         return Err(TooManyMoves { wait });
     }
-    let keep = attachment.moves.len().saturating_sub(STAMPS - 1);
+    let keep = attachment.moves.len().saturating_sub(MOVE_HISTORY_LEN - 1);
     let moves = attachment.moves[keep..].iter().copied().chain([now]).collect();
-    Ok(Next::Say(Attachment {
+    Ok(Next::Publish(Attachment {
         counter,
         moves,
         binding,
@@ -83,7 +83,7 @@ pub(crate) fn next(
 
 /// The attachment that undoes a failed attach: a copy of `before` with a counter above that of `failed`, because the
 /// attachment with the highest counter wins.
-pub(crate) fn back(before: &Attachment, failed: &Attachment) -> Attachment {
+pub(crate) fn roll_back(before: &Attachment, failed: &Attachment) -> Attachment {
     Attachment {
         counter: failed.counter.saturating_add(1),
         ..before.clone()
@@ -109,45 +109,45 @@ mod tests {
         }
     }
 
-    fn said(next: Result<Next, TooManyMoves>) -> Attachment {
+    fn published(next: Result<Next, TooManyMoves>) -> Attachment {
         match next {
-            Ok(Next::Say(attachment)) => attachment,
+            Ok(Next::Publish(attachment)) => attachment,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn first_attach_does_not_count_as_a_move_between_hosts() {
-        let first = said(next(None, 0, node(1), tap("t0"), at(1)));
+        let first = published(next(None, 0, node(1), tap("t0"), at(1)));
         assert_eq!((first.counter, first.moves.len()), (1, 0));
-        let again = said(next(None, 2, node(1), tap("t0"), at(1)));
+        let again = published(next(None, 2, node(1), tap("t0"), at(1)));
         assert_eq!(again.counter, 3, "the counter exceeds that of the detachment");
     }
 
     #[test]
     fn attaching_again_on_the_same_host_does_not_count_as_a_move() {
-        let current = (node(1), said(next(None, 0, node(1), tap("t0"), at(1))));
-        assert_eq!(next(Some(&current), 0, node(1), tap("t0"), at(2)), Ok(Next::Same));
-        let other = said(next(Some(&current), 0, node(1), tap("t1"), at(2)));
+        let current = (node(1), published(next(None, 0, node(1), tap("t0"), at(1))));
+        assert_eq!(next(Some(&current), 0, node(1), tap("t0"), at(2)), Ok(Next::Unchanged));
+        let other = published(next(Some(&current), 0, node(1), tap("t1"), at(2)));
         assert_eq!((other.counter, other.moves.len()), (2, 0));
     }
 
     #[test]
     fn rollback_restores_previous_interface_with_counter_above_the_failed_attachment() {
-        let before = said(next(None, 0, node(1), tap("t0"), at(1)));
-        let failed = said(next(Some(&(node(1), before.clone())), 0, node(1), tap("lo"), at(2)));
-        let again = back(&before, &failed);
+        let before = published(next(None, 0, node(1), tap("t0"), at(1)));
+        let failed = published(next(Some(&(node(1), before.clone())), 0, node(1), tap("lo"), at(2)));
+        let again = roll_back(&before, &failed);
         assert_eq!((again.binding, again.counter), (tap("t0"), 3));
     }
 
     #[test]
     fn fifth_move_of_an_endpoint_within_three_minutes_is_refused() {
-        let mut current = (node(0), said(next(None, 0, node(0), tap("t0"), at(0))));
+        let mut current = (node(0), published(next(None, 0, node(0), tap("t0"), at(0))));
         for turn in 1..=4u8 {
             let here = node(turn % 2);
             current = (
                 here,
-                said(next(Some(&current), 0, here, tap("t0"), at(u64::from(turn)))),
+                published(next(Some(&current), 0, here, tap("t0"), at(u64::from(turn)))),
             );
         }
         assert_eq!(current.1.moves, [at(1), at(2), at(3), at(4)]);
@@ -155,9 +155,9 @@ mod tests {
             next(Some(&current), 0, node(1), tap("t0"), at(10)),
             Err(TooManyMoves { wait: 171 })
         );
-        let later = said(next(Some(&current), 0, node(1), tap("t0"), at(181)));
+        let later = published(next(Some(&current), 0, node(1), tap("t0"), at(181)));
         assert_eq!((later.counter, later.moves.len()), (6, 5));
-        let much_later = said(next(Some(&(node(1), later)), 0, node(0), tap("t0"), at(999)));
+        let much_later = published(next(Some(&(node(1), later)), 0, node(0), tap("t0"), at(999)));
         assert_eq!(much_later.moves, [at(2), at(3), at(4), at(181), at(999)]);
     }
 }

@@ -9,7 +9,7 @@ use overlay::view::{EndpointView, View};
 use super::binding;
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
-use crate::display::missing;
+use crate::display::object_not_found;
 use overlay::view::workload::Standby;
 
 /// Returns the endpoint if it is allowed on this host, and no other endpoint uses the requested interface or namespace.
@@ -23,7 +23,7 @@ pub(super) fn check<'a>(
     let seen = view
         .endpoints
         .get(name)
-        .ok_or_else(|| missing(Kind::Endpoint, domain, name))?;
+        .ok_or_else(|| object_not_found(Kind::Endpoint, domain, name))?;
     allowed(local, domain, name, seen)?;
     match other_user(local, view, name, binding) {
         None => Ok(seen),
@@ -35,14 +35,14 @@ pub(super) fn check<'a>(
 }
 
 fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &EndpointView) -> Result<(), ApiError> {
-    let names = local.sight.names();
+    let names = local.views.node_names();
     if seen.spec.allowed_hosts.allow(names.get(&local.membership.id())) {
         return Ok(());
     }
     let hosts: Vec<String> = seen.spec.allowed_hosts.iter().map(ToString::to_string).collect();
     Err(ApiError::refused(format!(
         "{domain}/{name} may not be attached on {}: its allowedHosts are {}",
-        local.sight.name(),
+        local.views.node_name(),
         hosts.join(", ")
     )))
 }

@@ -11,12 +11,12 @@ use overlay::fact::{Binding, Content as _};
 use overlay::view::workload::Standby;
 use tokio::time::Instant;
 
-use super::attach::{self, Cause, HERE_MAX};
+use super::attach::{self, Cause, LOCAL_TIMEOUT};
 use super::local::LocalEndpoints;
 use super::{binding, detach, placement};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attached, Release};
-use crate::display::no_domain;
+use crate::display::domain_not_found;
 use crate::reconcile::directory::Workload;
 
 /// Prepares this host for a VM's live migration: programs a standby port and the domain's tables, but does not move the
@@ -31,15 +31,15 @@ pub(super) async fn prepare(
         return Err(ApiError::bad_request("standby requires interface"));
     };
     local.require_workload_facts()?;
-    let turn = local.writes.lock().await;
-    let view = local.sight.read(domain).view.ok_or_else(|| no_domain(domain))?;
+    let guard = local.writes.lock().await;
+    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
     let seen = placement::check(local, &view, name, &binding)?;
     match seen
         .attachment
         .as_ref()
         .filter(|(host, _)| *host == local.membership.id())
     {
-        Some((_, here)) if here.binding == binding => return attach::result(local, &view, name, interface),
+        Some((_, here)) if here.binding == binding => return attach::describe_port(local, &view, name, interface),
         Some((_, here)) => {
             return Err(ApiError::refused(format!(
                 "{domain}/{name} is already attached on this host, to {}",
@@ -56,8 +56,8 @@ pub(super) async fn prepare(
         .membership
         .write_facts(Scope::Domain(domain.clone()), vec![write])
         .await?;
-    drop(turn);
-    if let Err(error) = attach::local_port(local, domain, name, Instant::now() + HERE_MAX).await {
+    drop(guard);
+    if let Err(error) = attach::wait_for_port(local, domain, name, Instant::now() + LOCAL_TIMEOUT).await {
         detach::release(
             local,
             domain,
@@ -69,7 +69,7 @@ pub(super) async fn prepare(
         .await?;
         return Err(error);
     }
-    attach::result(local, &view, name, interface)
+    attach::describe_port(local, &view, name, interface)
 }
 
 /// Completes a live migration: moves the endpoint to this host once the VM has sent a frame on its standby port.

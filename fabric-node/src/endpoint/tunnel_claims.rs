@@ -12,31 +12,31 @@ use membership::service::{FactWrite, Membership, WriteError};
 use overlay::address::tunnel_claim_key;
 use overlay::fact::{Content as _, FactKind, TunnelClaim, Vtep};
 
-use super::address_release::is_obeyed;
+use super::address_release::is_applied_by_all;
 use super::local::LocalEndpoints;
-use crate::reconcile::views::Sight;
+use crate::reconcile::views::ViewReader;
 
 /// Claims this host's current tunnel addresses and releases its former ones.
-pub(crate) async fn look(local: &LocalEndpoints) -> Result<(), WriteError> {
+pub(crate) async fn scan(local: &LocalEndpoints) -> Result<(), WriteError> {
     let membership = &local.membership;
-    let Some(own) = Own::read(membership) else {
+    let Some(own) = TunnelAddresses::read(membership) else {
         return Ok(());
     };
-    own.give_up(membership).await?;
-    own.claim(membership, &local.sight).await?;
+    own.withdraw_obsolete(membership).await?;
+    own.claim(membership, &local.views).await?;
     free(local).await
 }
 
 /// The tunnel addresses that this host publishes, and its published claims to hold them exclusively.
 #[derive(Debug)]
-struct Own {
+struct TunnelAddresses {
     /// The addresses that this host currently publishes for its tunnel endpoint (VTEP).
-    has: BTreeSet<IpAddr>,
+    addresses: BTreeSet<IpAddr>,
     /// This host's published claims on tunnel addresses, indexed by the key that names the address to the anchors.
-    said: BTreeMap<String, TunnelClaim>,
+    claims: BTreeMap<String, TunnelClaim>,
 }
 
-impl Own {
+impl TunnelAddresses {
     /// Reads this host's tunnel addresses and claims from its facts. `None` until it has published its tunnel endpoint
     /// (VTEP), because without that it cannot tell which claims are obsolete.
     fn read(membership: &Membership) -> Option<Self> {
@@ -48,23 +48,23 @@ impl Own {
             let claims = facts.filter(|fact| FactKind::TunnelClaim.matches(&fact.key));
             let claims = claims.filter_map(|fact| TunnelClaim::decode(fact.body.as_ref()?).ok());
             Some(Self {
-                has: vtep.addresses().collect(),
-                said: claims.map(|said| (tunnel_claim_key(said.address), said)).collect(),
+                addresses: vtep.addresses().collect(),
+                claims: claims.map(|claim| (tunnel_claim_key(claim.address), claim)).collect(),
             })
         })
     }
 
     /// Withdraws this host's claims on tunnel addresses that it no longer has, including claims that were never
     /// granted.
-    async fn give_up(&self, membership: &Membership) -> Result<(), WriteError> {
-        let has: BTreeSet<String> = self.has.iter().copied().map(tunnel_claim_key).collect();
+    async fn withdraw_obsolete(&self, membership: &Membership) -> Result<(), WriteError> {
+        let has: BTreeSet<String> = self.addresses.iter().copied().map(tunnel_claim_key).collect();
         let held = membership.keys_held().await?.into_iter();
-        let held = held.filter_map(tunnel);
-        let known: BTreeSet<String> = held.chain(self.said.keys().cloned()).collect();
+        let held = held.filter_map(if_tunnel_claim);
+        let known: BTreeSet<String> = held.chain(self.claims.keys().cloned()).collect();
         for key in known.difference(&has) {
-            if let Some(said) = self.said.get(key) {
+            if let Some(claim) = self.claims.get(key) {
                 let write = FactWrite {
-                    key: said.key(),
+                    key: claim.key(),
                     body: None,
                 };
                 membership.write_facts(Scope::System, vec![write]).await?;
@@ -78,12 +78,12 @@ impl Own {
     /// Claims this host's tunnel addresses from the anchors. Does nothing without a quorum, because the requests would
     /// time out. Also does nothing while another host holds one of the addresses, so that a misconfigured host cannot
     /// take that address over.
-    async fn claim(&self, membership: &Membership, sight: &Sight) -> Result<(), WriteError> {
-        let has_tunnel_end = sight.tunnel_ends().hosts.contains_key(&membership.id());
+    async fn claim(&self, membership: &Membership, view_reader: &ViewReader) -> Result<(), WriteError> {
+        let has_tunnel_end = view_reader.vteps().hosts.contains_key(&membership.id());
         if !has_tunnel_end || !membership.is_quorum_reachable() {
             return Ok(());
         }
-        for &address in &self.has {
+        for &address in &self.addresses {
             let key = tunnel_claim_key(address);
             let claim = match membership.claim(Scope::System, &key).await {
                 Ok(claim) => claim,
@@ -92,14 +92,14 @@ impl Own {
                     continue;
                 }
             };
-            let said = TunnelClaim { address, claim };
-            if self.said.get(&key) == Some(&said) {
+            let tunnel_claim = TunnelClaim { address, claim };
+            if self.claims.get(&key) == Some(&tunnel_claim) {
                 continue;
             }
-            match said.encode() {
+            match tunnel_claim.encode() {
                 Ok(body) => {
                     let write = FactWrite {
-                        key: said.key(),
+                        key: tunnel_claim.key(),
                         body: Some(body),
                     };
                     membership.write_facts(Scope::System, vec![write]).await?;
@@ -113,7 +113,7 @@ impl Own {
 }
 
 /// Returns `key` if it names a claim on a tunnel address, and `None` for any other kind of claim.
-fn tunnel((scope, key): (Scope, String)) -> Option<String> {
+fn if_tunnel_claim((scope, key): (Scope, String)) -> Option<String> {
     let address = key.rsplit('/').next()?.parse::<IpAddr>().ok()?;
     (scope == Scope::System && key == tunnel_claim_key(address)).then_some(key)
 }
@@ -122,8 +122,8 @@ fn tunnel((scope, key): (Scope, String)) -> Option<String> {
 /// withdrawal.
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
     let given_up = local.membership.keys_being_released().await?.into_iter();
-    let keys: Vec<String> = given_up.filter_map(tunnel).collect();
-    if keys.is_empty() || !is_obeyed(local, &Scope::System).await {
+    let keys: Vec<String> = given_up.filter_map(if_tunnel_claim).collect();
+    if keys.is_empty() || !is_applied_by_all(local, &Scope::System).await {
         return Ok(());
     }
     for key in keys {
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     /// Starts a cluster of one node, which is therefore the only anchor.
-    async fn alone(dir: &tempfile::TempDir) -> Membership {
+    async fn single_node(dir: &tempfile::TempDir) -> Membership {
         let config = Config {
             data: dir.path().join("data"),
             listen: "127.0.0.1:0".parse().expect("an address"),
@@ -156,11 +156,11 @@ mod tests {
         init(&config, label("h1"), label("lab"))
             .await
             .expect("the cluster is initialized");
-        let nobody = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
-        Membership::start(config, Arc::new(nobody)).await.expect("started")
+        let refuse = |_, _| -> futures::future::BoxFuture<'static, _> { Box::pin(async { Err("no".to_owned()) }) };
+        Membership::start(config, Arc::new(refuse)).await.expect("started")
     }
 
-    async fn ends_at(membership: &Membership, address: &str) {
+    async fn publish_vtep(membership: &Membership, address: &str) {
         let vtep = Vtep {
             ipv4: Some(address.parse().expect("an address")),
             ipv6: None,
@@ -178,33 +178,33 @@ mod tests {
     }
 
     /// The tunnel addresses for which the node publishes a claim with valid signatures from the anchors.
-    fn proven(membership: &Membership) -> Vec<String> {
+    fn valid_claims(membership: &Membership) -> Vec<String> {
         let (own, cluster) = (
-            Own::read(membership).expect("the VTEP is published"),
+            TunnelAddresses::read(membership).expect("the VTEP is published"),
             membership.cluster(),
         );
         membership.read(|replica| {
-            let said = own.said.values();
+            let claims = own.claims.values();
             let proof = |claim: &Claim| claim.verify(&cluster.anchors, replica.keyring(), cluster.id);
-            let good = said.filter(|said| proof(&said.claim).is_some());
-            good.map(|said| said.address.to_string()).collect()
+            let good = claims.filter(|claims| proof(&claims.claim).is_some());
+            good.map(|claims| claims.address.to_string()).collect()
         })
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn claim_moves_to_the_new_tunnel_address_when_the_address_changes() {
         let dir = tempfile::tempdir().expect("a directory");
-        let membership = alone(&dir).await;
-        let sight = Sight::new(membership.clone());
-        assert!(Own::read(&membership).is_none(), "no VTEP is published yet");
+        let membership = single_node(&dir).await;
+        let view_reader = ViewReader::new(membership.clone());
+        assert!(TunnelAddresses::read(&membership).is_none(), "no VTEP is published yet");
         for address in ["192.0.2.1", "192.0.2.2"] {
-            ends_at(&membership, address).await;
-            let own = Own::read(&membership).expect("the VTEP is published");
-            own.give_up(&membership).await.expect("written");
-            assert_eq!(proven(&membership), [""; 0], "the old claim is withdrawn");
-            own.claim(&membership, &sight).await.expect("written");
-            assert_eq!(proven(&membership), [address]);
-            assert!(sight.tunnel_ends().hosts.contains_key(&membership.id()));
+            publish_vtep(&membership, address).await;
+            let own = TunnelAddresses::read(&membership).expect("the VTEP is published");
+            own.withdraw_obsolete(&membership).await.expect("written");
+            assert_eq!(valid_claims(&membership), [""; 0], "the old claim is withdrawn");
+            own.claim(&membership, &view_reader).await.expect("written");
+            assert_eq!(valid_claims(&membership), [address]);
+            assert!(view_reader.vteps().hosts.contains_key(&membership.id()));
         }
         let given_up = membership.keys_being_released().await.expect("read");
         assert_eq!(given_up, [(Scope::System, "tunnel/192.0.2.1".to_owned())]);

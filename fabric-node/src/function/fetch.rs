@@ -12,20 +12,20 @@ use crate::context::Context;
 use crate::packages;
 use crate::rpc::Client;
 
-const CALL_MAX: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum interval between two scans of the Function objects.
-const PAUSE: Duration = Duration::from_millis(200);
+const SCAN_PAUSE: Duration = Duration::from_millis(200);
 /// How often the stored packages are checked again and unused ones deleted.
-const REVIEW: Duration = Duration::from_secs(3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Nodes to ask in one attempt.
-const ASKED_MAX: usize = 8;
+const PEERS_PER_ATTEMPT: usize = 8;
 
 pub(crate) async fn run(context: Context) {
     let (mut present, mut reviewed) = (BTreeSet::new(), Instant::now());
     loop {
         let mut changes = context.membership.changes();
         let wanted = wanted(&context);
-        if reviewed.elapsed() >= REVIEW {
+        if reviewed.elapsed() >= RECHECK_INTERVAL {
             (present, reviewed) = (BTreeSet::new(), Instant::now());
             if let Err(error) = context.packages.expire(&wanted) {
                 tracing::warn!(%error, "cannot delete unused packages");
@@ -36,8 +36,16 @@ pub(crate) async fn run(context: Context) {
                 present.insert(digest);
             }
         }
-        sleep(PAUSE).await;
-        let _ = timeout(if wanted.is_subset(&present) { REVIEW } else { PAUSE }, changes.recv()).await;
+        sleep(SCAN_PAUSE).await;
+        let _ = timeout(
+            if wanted.is_subset(&present) {
+                RECHECK_INTERVAL
+            } else {
+                SCAN_PAUSE
+            },
+            changes.recv(),
+        )
+        .await;
     }
 }
 
@@ -56,8 +64,8 @@ fn wanted(context: &Context) -> BTreeSet<Digest> {
 async fn fetch(context: &Context, digest: Digest) -> bool {
     let mut peers = context.live_peers();
     peers.shuffle(&mut rand::rng());
-    for peer in peers.into_iter().take(ASKED_MAX) {
-        if let Ok(Some(bytes)) = Client::new(context, peer, CALL_MAX).package(digest).await
+    for peer in peers.into_iter().take(PEERS_PER_ATTEMPT) {
+        if let Ok(Some(bytes)) = Client::new(context, peer, CALL_TIMEOUT).package(digest).await
             && Digest::of(&bytes) == digest
         {
             return context

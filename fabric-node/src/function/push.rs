@@ -17,7 +17,7 @@ use crate::objects::apply::apply;
 use crate::objects::store::ObjectStore;
 use crate::rpc::Client;
 
-const SEND_MAX: Duration = Duration::from_secs(3);
+const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL: usize = 32;
 
 pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Result<Applied, ApiError> {
@@ -56,7 +56,7 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
     // The package precedes the object, so that hosts switch without a gap. A node that misses it fetches it later.
     let send = async |node| {
         drop(
-            Client::new(&store.context, node, SEND_MAX)
+            Client::new(&store.context, node, SEND_TIMEOUT)
                 .store_package(bytes.clone())
                 .await,
         )

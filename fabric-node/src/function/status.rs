@@ -13,34 +13,34 @@ use crate::api::types::chain::StepStatus;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Condition, Object};
 use crate::context::Context;
-use crate::display::called;
+use crate::display::node_names;
 use crate::reconcile::Handle;
 use crate::rpc::Client;
 
-const ASK_MAX: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fills in the step status of Chain objects. `objects` must be of one kind and grouped by domain.
-pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object]) {
+pub(crate) async fn add_step_status(context: &Context, kind: Kind, objects: &mut [Object]) {
     if kind == Kind::Chain {
         join_all(Vec::from_iter(
             objects
                 .chunk_by_mut(|a, b| a.domain == b.domain)
-                .map(|chains| domain(context, chains)),
+                .map(|chains| add_for_domain(context, chains)),
         ))
         .await;
     }
 }
 
-async fn domain(context: &Context, chains: &mut [Object]) -> Option<()> {
+async fn add_for_domain(context: &Context, chains: &mut [Object]) -> Option<()> {
     let domain: Label = chains.first()?.domain.parse().ok()?;
     let hosts = Vec::from_iter(context.hosts(&domain));
     let answers = join_all(
         hosts
             .iter()
-            .map(|host| Client::new(context, *host, ASK_MAX).steps(domain.clone())),
+            .map(|host| Client::new(context, *host, CALL_TIMEOUT).steps(domain.clone())),
     )
     .await;
-    let names = called(&hosts, &context.sight.names());
+    let names = node_names(&hosts, &context.views.node_names());
     let reports = names.iter().zip(&answers).flat_map(|(host, answer)| {
         let reports = answer.as_deref().unwrap_or_default();
         reports.iter().map(move |it| (host, it))

@@ -23,11 +23,11 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     let reconcile = &local.context.reconcile;
-    let (mut force, mut wanted, mut programmed) = (reconcile.force(), BTreeMap::new(), BTreeMap::new());
+    let (mut applied, mut wanted, mut programmed) = (reconcile.applied(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
-    force.mark_changed();
+    applied.mark_changed();
     loop {
-        let (before, mut changed) = (wanted.len(), force.borrow_and_update().has_changed());
+        let (before, mut changed) = (wanted.len(), applied.borrow_and_update().has_changed());
         if members.borrow_and_update().has_changed() || !dead.is_empty() {
             let all = local.membership.members().into_iter();
             dead = all.filter(|it| it.liveness == Liveness::Dead).map(|it| it.id).collect();
@@ -66,7 +66,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
                 GATEWAY_INTERVAL
             })
             .await;
-        } else if force.changed().await.is_err() {
+        } else if applied.changed().await.is_err() {
             return;
         }
     }
@@ -86,7 +86,7 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
     for edge in edges {
         for gateway in edge.gateways.values().filter(|it| !it.nodes.is_empty()) {
             let vtep = |node: &Option<Location>| match node {
-                Some(Location::Host(host)) => local.sight.cluster().hosts.get(host).cloned(),
+                Some(Location::Host(host)) => local.views.cluster().hosts.get(host).cloned(),
                 _ => None,
             };
             let uplink = uplinks.entry(gateway.failover_group()).or_insert_with(|| WantedUplink {
@@ -109,8 +109,8 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
 pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> Result<NodeDrained, ApiError> {
     local.require_version(SINCE)?;
     let found = local
-        .sight
-        .names()
+        .views
+        .node_names()
         .into_iter()
         .find(|(id, name)| [id.as_str(), name.as_str()].contains(&node));
     let (id, name) =

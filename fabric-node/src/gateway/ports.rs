@@ -71,14 +71,14 @@ impl<'a> Allocator<'a> {
     }
 
     pub(super) async fn run(mut self) {
-        let (mut force, mut passed) = (self.local.context.reconcile.force(), Instant::now());
-        force.mark_changed();
+        let (mut applied_state, mut passed) = (self.local.context.reconcile.applied(), Instant::now());
+        applied_state.mark_changed();
         loop {
             // If this fails, packets are dropped instead of held.
             let _ = self.tables.permit_holding(HOLD);
             let changed = tokio::select! {
                 biased;
-                applied = force.changed() => match applied {
+                applied = applied_state.changed() => match applied {
                     Ok(()) => self.follow_users(),
                     Err(_) => return,
                 },
@@ -89,7 +89,7 @@ impl<'a> Allocator<'a> {
             if changed || passed.elapsed() >= REST {
                 let members = self.local.membership.members().len();
                 let shrunk = members < std::mem::replace(&mut self.members, members);
-                for domain in self.local.sight.domains() {
+                for domain in self.local.views.domains() {
                     self.try_pass(&domain, shrunk).await;
                 }
                 passed = Instant::now();
@@ -129,7 +129,7 @@ impl<'a> Allocator<'a> {
             .local
             .context
             .reconcile
-            .force()
+            .applied()
             .borrow()
             .failures
             .contains_key(domain)

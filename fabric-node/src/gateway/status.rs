@@ -13,10 +13,10 @@ use overlay::object::Kind;
 use crate::api::types::edge::{BackendStatus, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::context::Context;
-use crate::display::called;
+use crate::display::node_names;
 use crate::rpc::Client;
 
-const ASK_MAX: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain.
 pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object]) {
@@ -36,9 +36,14 @@ async fn gateways(context: &Context, objects: &mut [Object]) {
         .filter_map(|it| it.domain.parse().ok())
         .flat_map(|it| context.hosts(&it))
         .collect();
-    let answers = join_all(hosts.iter().map(|host| Client::new(context, *host, ASK_MAX).gateways())).await;
+    let answers = join_all(
+        hosts
+            .iter()
+            .map(|host| Client::new(context, *host, RPC_TIMEOUT).gateways()),
+    )
+    .await;
     let mut reports: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (host, answer) in called(&Vec::from_iter(hosts), &context.sight.names())
+    for (host, answer) in node_names(&Vec::from_iter(hosts), &context.views.node_names())
         .into_iter()
         .zip(answers)
     {
@@ -118,7 +123,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
 
 fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option<()> {
     let domain: Label = objects.first()?.domain.parse().ok()?;
-    let view = context.sight.read(&domain).view?;
+    let view = context.views.read(&domain).view?;
     let edge = overlay::compile::edge(&view, context.membership.id());
     let unreachable = context
         .reconcile

@@ -91,5 +91,5 @@ async fn sweep_periodically(
 
 /// Whether all domains are applied. Until then, a restarted daemon does not know all gateways and load balancers.
 fn is_applied(local: &LocalEndpoints) -> bool {
-    local.context.reconcile.force().borrow().unapplied.is_empty()
+    local.context.reconcile.applied().borrow().unapplied.is_empty()
 }

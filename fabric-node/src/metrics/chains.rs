@@ -6,9 +6,9 @@ use datapath::StepReport;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
-use super::Page;
+use super::MetricWriter;
 
-pub(super) fn write(reports: &[StepReport], page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write(reports: &[StepReport], page: &mut MetricWriter<'_>) -> fmt::Result {
     let positions: Vec<_> = reports.iter().map(|it| it.position().to_string()).collect();
     let steps = reports.iter().zip(&positions).map(|(it, step)| {
         (

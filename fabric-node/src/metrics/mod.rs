@@ -1,6 +1,6 @@
 //! The node's metrics in OpenMetrics format.
 //!
-//! Most values are read at scrape time from the same sources as `status`, `peers` and `drops`. Only [`Work`] is
+//! Most values are read at scrape time from the same sources as `status`, `peers` and `drops`. Only [`WorkMetrics`] is
 //! accumulated here.
 //!
 //! Names begin with `fabric_`. Times are in seconds and ratios range from 0 to 1. A label that does not apply is empty.
@@ -31,7 +31,7 @@ use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, Status};
 
 /// Metrics of the reconciler and the flow log since startup. Clones share their counters.
 #[derive(Debug, Clone)]
-pub(crate) struct Work {
+pub(crate) struct WorkMetrics {
     compile: Histogram,
     apply: Histogram,
     operations: Counter,
@@ -40,7 +40,7 @@ pub(crate) struct Work {
     pub(crate) flows_lost: Counter,
 }
 
-impl Default for Work {
+impl Default for WorkMetrics {
     fn default() -> Self {
         // From 0.1 ms to 6.5 s.
         let buckets = || exponential_buckets(0.0001, 4.0, 9);
@@ -54,9 +54,9 @@ impl Default for Work {
     }
 }
 
-impl Work {
+impl WorkMetrics {
     /// Measures a compilation.
-    pub(crate) fn compiled<R>(&self, compile: impl FnOnce() -> R) -> R {
+    pub(crate) fn time_compile<R>(&self, compile: impl FnOnce() -> R) -> R {
         let begun = Instant::now();
         let made = compile();
         self.compile.observe(begun.elapsed().as_secs_f64());
@@ -64,7 +64,7 @@ impl Work {
     }
 
     /// Records an update of the datapath.
-    pub(crate) fn applied(&self, took: Duration, operations: usize) {
+    pub(crate) fn record_apply(&self, took: Duration, operations: usize) {
         self.apply.observe(took.as_secs_f64());
         self.operations.inc_by(u64::try_from(operations).unwrap_or(u64::MAX));
     }
@@ -92,7 +92,7 @@ impl Work {
 
 /// A snapshot of the node's state for one scrape.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct Scrape {
     pub(crate) status: Status,
     pub(crate) drops: Vec<Drop>,
     pub(crate) peers: Vec<Peer>,
@@ -103,9 +103,9 @@ pub(crate) struct Said {
     pub(crate) edges: BTreeMap<DomainName, Arc<Edge>>,
 }
 
-impl Said {
+impl Scrape {
     /// Encodes all metrics as OpenMetrics text.
-    pub(crate) fn text(self, work: &Work) -> Result<String, fmt::Error> {
+    pub(crate) fn text(self, work: &WorkMetrics) -> Result<String, fmt::Error> {
         let mut registry = Registry::with_prefix("fabric");
         work.register(&mut registry);
         registry.register_collector(Box::new(Arc::new(self)));
@@ -114,7 +114,7 @@ impl Said {
         Ok(text)
     }
 
-    fn node(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn node(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let node = &self.status.node;
         let labels = [("id", &*node.id), ("name", &*node.name), ("version", &*node.version)];
         page.gauges("node", "This node; always 1", [(labels, 1.0)])?;
@@ -133,7 +133,7 @@ impl Said {
         page.counters("events", "Membership and API events since startup", events)
     }
 
-    fn traffic(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn traffic(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let of = |drop: &'_ Drop| {
             let (domain, endpoint) = (drop.domain.clone(), drop.endpoint.clone());
             [domain.unwrap_or_default(), endpoint.unwrap_or_default()]
@@ -170,7 +170,7 @@ impl Said {
         page.counter("vxlan_reserved_ignored", help, self.status.datapath.vxlan_reserved)
     }
 
-    fn audits(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn audits(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let rules: Vec<String> = self.status.audits.iter().map(|audit| audit.rule.to_string()).collect();
         let lines = || {
             self.status.audits.iter().zip(&rules).map(|(audit, rule)| {
@@ -194,7 +194,7 @@ impl Said {
         page.counters("audited_bytes", "Bytes of packets that audit rules counted", bytes)
     }
 
-    fn others(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn peers(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let state = |peer: &Peer| match peer.state {
             PeerState::Live => "live",
             PeerState::Suspect => "suspect",
@@ -239,7 +239,7 @@ impl Said {
         )
     }
 
-    fn domains(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn domains(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let scopes: Vec<(String, (usize, usize))> = self
             .records
             .iter()
@@ -266,7 +266,7 @@ impl Said {
         page.gauges("domain_programmed", help, programmed)
     }
 
-    fn edge(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn edge(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let gateways = self
             .gateways
             .iter()
@@ -310,22 +310,22 @@ impl Said {
     }
 }
 
-impl Collector for Said {
+impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page(encoder);
+        let mut page = MetricWriter(encoder);
         self.node(&mut page)?;
         self.domains(&mut page)?;
         self.traffic(&mut page)?;
         self.edge(&mut page)?;
         chains::write(&self.steps, &mut page)?;
-        self.others(&mut page)
+        self.peers(&mut page)
     }
 }
 
 /// Writes metric families to the response.
-struct Page<'a>(DescriptorEncoder<'a>);
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Page<'_> {
+impl MetricWriter<'_> {
     fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
         let line = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         ConstCounter::new(count).encode(line)
@@ -402,8 +402,8 @@ mod tests {
         serde_json::from_str(golden).expect("a valid golden file")
     }
 
-    fn said() -> Said {
-        Said {
+    fn scrape() -> Scrape {
+        Scrape {
             status: read(include_str!("../../tests/golden/status.json")),
             drops: read(include_str!("../../tests/golden/drops.json")),
             peers: read(include_str!("../../tests/golden/peers.json")),
@@ -420,9 +420,9 @@ mod tests {
 
     #[test]
     fn all_metrics_are_encoded() {
-        let work = Work::default();
-        work.applied(Duration::from_millis(2), 7);
-        let text = said().text(&work).expect("the metrics are encoded");
+        let work = WorkMetrics::default();
+        work.record_apply(Duration::from_millis(2), 7);
+        let text = scrape().text(&work).expect("the metrics are encoded");
         for line in [
             r#"fabric_dropped_packets_total{domain="red",endpoint="web-1",reason="source_mac"} 3"#,
             r#"fabric_dropped_bytes_total{domain="",endpoint="",reason="unknown_vtep"} 60"#,
@@ -458,9 +458,9 @@ mod tests {
 
     #[test]
     fn label_values_are_escaped() {
-        let mut said = said();
-        said.drops[0].endpoint = Some("a\"} 1\nb\\".to_owned());
-        let text = said.text(&Work::default()).expect("the metrics are encoded");
+        let mut input = scrape();
+        input.drops[0].endpoint = Some("a\"} 1\nb\\".to_owned());
+        let text = input.text(&WorkMetrics::default()).expect("the metrics are encoded");
         assert!(text.contains(r#"endpoint="a\"} 1\nb\\""#), "{text}");
     }
 }

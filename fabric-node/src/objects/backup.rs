@@ -8,19 +8,19 @@ use overlay::function::Digest;
 
 use crate::api::backend::Chunks;
 use crate::api::types::error::ApiError;
-use crate::backup::{FORMAT, Head, Writer};
+use crate::backup::{FORMAT, Header, Writer};
 use crate::display::rfc3339;
 use crate::packages::{self, Packages};
-use crate::reconcile::views::Sight;
+use crate::reconcile::views::ViewReader;
 
 /// The size in bytes at which a chunk is sent.
 const CHUNK: usize = 64 * 1024;
 
 /// Takes a snapshot of this node's objects, and returns the backup as a stream of chunks.
-pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiError> {
+pub(crate) fn backup(view_reader: &ViewReader, packages: &Packages) -> Result<Chunks, ApiError> {
     // A removed node's data is stale, and must not overwrite the last good backup.
-    sight.membership.check_member()?;
-    let objects: Vec<(Label, Siblings)> = sight.membership.read(|replica| {
+    view_reader.membership.check_member()?;
+    let objects: Vec<(Label, Siblings)> = view_reader.membership.read(|replica| {
         let domains = replica.scopes().filter_map(|scope| match scope {
             Scope::System => None,
             Scope::Domain(domain) => Some((scope, domain)),
@@ -32,13 +32,13 @@ pub(crate) fn backup(sight: &Sight, packages: &Packages) -> Result<Chunks, ApiEr
         });
         objects.collect()
     });
-    let cluster = sight.membership.cluster();
-    let head = Head {
+    let cluster = view_reader.membership.cluster();
+    let head = Header {
         format: FORMAT,
         cluster: cluster.id.to_string(),
         cluster_name: cluster.name.to_string(),
-        node_name: sight.name(),
-        taken: rfc3339(sight.membership.stamp()),
+        node_name: view_reader.node_name(),
+        taken: rfc3339(view_reader.membership.stamp()),
         software: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let mut writer = Writer::default();

@@ -19,24 +19,28 @@ use crate::api::backend::Author;
 use crate::api::types::changes::{Conflict, ConflictVersion, Conflicts, Resolved, VoidVersion};
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::{Precondition, Version};
-use crate::display::{called, rfc3339, title};
+use crate::display::{node_names, rfc3339, title};
 
 /// Limit on the differing fields that are listed for one version.
 const DIFFERS_MAX: usize = 32;
 
 /// Lists the conflicts and the invalidated writes of removed nodes, in one domain or in all.
 pub(crate) async fn list(store: &ObjectStore, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
-    let void = store.membership.invalidated_writes().await;
-    let void = void.map_err(|error| ApiError::internal(format!("the store could not be read: {error}")))?;
+    let invalidated = store.membership.invalidated_writes().await;
+    let invalidated =
+        invalidated.map_err(|error| ApiError::internal(format!("the store could not be read: {error}")))?;
     Ok(Conflicts {
         conflicts: conflicts(store, domain),
-        void: void.iter().filter_map(|void| self::void(void, domain)).collect(),
+        void: invalidated
+            .iter()
+            .filter_map(|invalidated| void_version(invalidated, domain))
+            .collect(),
     })
 }
 
 /// Converts an invalidated write for the API, if it matches the domain filter.
-fn void(void: &InvalidatedWrite, domain: Option<&Label>) -> Option<VoidVersion> {
-    let intent = void.record.value();
+fn void_version(invalidated: &InvalidatedWrite, domain: Option<&Label>) -> Option<VoidVersion> {
+    let intent = invalidated.record.value();
     let Scope::Domain(of) = &intent.scope else { return None };
     if domain.is_some_and(|domain| domain != of) {
         return None;
@@ -47,10 +51,13 @@ fn void(void: &InvalidatedWrite, domain: Option<&Label>) -> Option<VoidVersion> 
         // Kinds that this release does not know are listed too, so that no lost write is hidden.
         kind: intent.key.kind.to_string(),
         name: intent.key.name.to_string(),
-        version: version::of_record(&void.record),
+        version: version::of_record(&invalidated.record),
         stamp: rfc3339(intent.stamp),
         author: intent.author.to_string(),
-        node_name: void.writer.as_ref().map_or_else(|| node.clone(), ToString::to_string),
+        node_name: invalidated
+            .writer
+            .as_ref()
+            .map_or_else(|| node.clone(), ToString::to_string),
         node,
         deleted: intent.body.is_none(),
         spec: spec(intent),
@@ -58,7 +65,7 @@ fn void(void: &InvalidatedWrite, domain: Option<&Label>) -> Option<VoidVersion> 
 }
 
 fn conflicts(store: &ObjectStore, domain: Option<&Label>) -> Vec<Conflict> {
-    let names = store.sight.names();
+    let names = store.views.node_names();
     store.membership.read(|replica| {
         let mut found = Vec::new();
         for scope in replica.scopes() {
@@ -81,16 +88,16 @@ fn conflict(domain: &Label, key: &Key, held: &Siblings, names: &BTreeMap<NodeId,
         kind: kind.to_string(),
         name: name.to_string(),
         version: version::of(held),
-        in_force: in_force(kind).to_owned(),
+        in_force: conflict_effect(kind).to_owned(),
         versions: held
             .versions()
-            .map(|record| one(record, shown.as_ref(), names))
+            .map(|record| conflict_version(record, shown.as_ref(), names))
             .collect(),
     })
 }
 
 /// Describes what takes effect while an object of this kind has conflicting versions.
-fn in_force(kind: Kind) -> &'static str {
+fn conflict_effect(kind: Kind) -> &'static str {
     match kind {
         Kind::SecurityPolicy => "denies what any version denies, and allows only what all allow",
         Kind::Domain => "the shown version, with default policy deny if any version has it",
@@ -98,11 +105,15 @@ fn in_force(kind: Kind) -> &'static str {
     }
 }
 
-fn one(record: &Signed<Intent>, shown: Option<&Value>, names: &BTreeMap<NodeId, Label>) -> ConflictVersion {
+fn conflict_version(
+    record: &Signed<Intent>,
+    shown: Option<&Value>,
+    names: &BTreeMap<NodeId, Label>,
+) -> ConflictVersion {
     let intent = record.value();
     let spec = spec(intent);
     let differs = match (shown, &spec) {
-        (Some(shown), Some(spec)) => differing(shown, spec),
+        (Some(shown), Some(spec)) => differing_fields(shown, spec),
         (None, _) | (_, None) => Vec::new(),
     };
     ConflictVersion {
@@ -110,7 +121,7 @@ fn one(record: &Signed<Intent>, shown: Option<&Value>, names: &BTreeMap<NodeId, 
         stamp: rfc3339(intent.stamp),
         author: intent.author.to_string(),
         node: intent.dot.writer.to_string(),
-        node_name: called(&[intent.dot.writer], names).concat(),
+        node_name: node_names(&[intent.dot.writer], names).concat(),
         deleted: intent.body.is_none(),
         differs,
         spec,
@@ -118,19 +129,19 @@ fn one(record: &Signed<Intent>, shown: Option<&Value>, names: &BTreeMap<NodeId, 
 }
 
 /// The fields in which two objects differ, as `spec.subnets`; lists count as one field.
-fn differing(a: &Value, b: &Value) -> Vec<String> {
+fn differing_fields(a: &Value, b: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    walk("spec", Some(a), Some(b), &mut found);
+    collect_differences("spec", Some(a), Some(b), &mut found);
     found.truncate(DIFFERS_MAX);
     found
 }
 
-fn walk(path: &str, a: Option<&Value>, b: Option<&Value>, found: &mut Vec<String>) {
+fn collect_differences(path: &str, a: Option<&Value>, b: Option<&Value>, found: &mut Vec<String>) {
     match (a, b) {
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
             let only_b = b.keys().filter(|key| !a.contains_key(*key));
             for key in a.keys().chain(only_b) {
-                walk(&format!("{path}.{key}"), a.get(key), b.get(key), found);
+                collect_differences(&format!("{path}.{key}"), a.get(key), b.get(key), found);
             }
         }
         (a, b) if a == b => {}
@@ -148,7 +159,7 @@ pub(crate) async fn resolve(
 ) -> Result<Resolved, ApiError> {
     let (scope, key) = (Scope::Domain(domain.clone()), kind.key(name));
     let _domain = store.writes.domain(domain).read_owned().await;
-    let _turn = store.writes.lock().await;
+    let _guard = store.writes.lock().await;
     let held = store.membership.read(|replica| replica.intent(&scope, &key).cloned());
     let held = held.ok_or_else(|| {
         let what = title(kind, domain, name);
@@ -168,29 +179,29 @@ pub(crate) async fn resolve(
         .ok_or_else(|| no_such_version(&title(kind, domain, name), &held, &take))?
         .value();
     privilege::check_record(store, author, domain, &key, Some(taken))?;
-    admissible(store, (kind, domain, name), taken)?;
+    check_admission(store, (kind, domain, name), taken)?;
     let asked = only_if.unwrap_or_else(|| Precondition::Version(vec![version::of(&held)]));
     let guarded = [Guarded {
         scope: scope.clone(),
         key: key.clone(),
-        asked,
-        place: Detail {
+        precondition: asked,
+        location: Detail {
             object: Some(title(kind, domain, name)),
             ..Detail::default()
         },
     }];
-    let saw = version::check(store, &guarded)?;
+    let preconditions = version::check(store, &guarded)?;
     let body = taken
         .body
         .clone()
-        .map(|body| version::follow(store, &scope, &key, body));
-    let author = store.sight.author(author);
+        .map(|body| version::inherit_age(store, &scope, &key, body));
+    let author = store.views.author(author);
     let deleted = body.is_none();
     let written = store
         .membership
-        .write_intent_if(scope, &author, vec![IntentWrite { key, body }], saw)
+        .write_intent_if(scope, &author, vec![IntentWrite { key, body }], preconditions)
         .await;
-    written.map_err(|error| version::unwritten(store, error, &guarded))?;
+    written.map_err(|error| version::write_error(store, error, &guarded))?;
     tracing::info!(%author, %domain, %kind, %name, %take, "a conflict was resolved");
     Ok(Resolved {
         domain: domain.to_string(),
@@ -213,7 +224,7 @@ fn no_such_version(what: &str, held: &Siblings, take: &Version) -> ApiError {
 }
 
 /// Checks that the chosen version passes admission against the other objects.
-fn admissible(
+fn check_admission(
     store: &ObjectStore,
     (kind, domain, name): (Kind, &Label, &Label),
     taken: &Intent,
@@ -221,7 +232,7 @@ fn admissible(
     let what = title(kind, domain, name);
     let details: Vec<Detail> = match &taken.body {
         None => match store
-            .sight
+            .views
             .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, false))
         {
             Ok(_) | Err(DeleteError::NotFound { .. }) => Vec::new(),
@@ -239,7 +250,7 @@ fn admissible(
             let spec = Spec::decode(kind, body).map_err(unreadable)?;
             let (domain, name) = (domain.clone(), name.clone());
             let verdicts = store
-                .sight
+                .views
                 .with_catalogue(|catalogue| admit(catalogue, &[Object { domain, name, spec }]));
             let refusals = verdicts.into_values().filter_map(Result::err).flatten();
             refusals
@@ -272,9 +283,9 @@ mod tests {
     fn differing_fields_are_listed() {
         let a = json!({"mtu": 1400, "subnets": ["10.0.0.0/24"], "gone": 1, "in": {"same": 1, "other": 1}});
         let b = json!({"mtu": 1400, "subnets": ["10.0.1.0/24"], "come": 1, "in": {"same": 1, "other": 2}});
-        let mut found = differing(&a, &b);
+        let mut found = differing_fields(&a, &b);
         found.sort();
         assert_eq!(found, ["spec.come", "spec.gone", "spec.in.other", "spec.subnets"]);
-        assert!(differing(&a, &a).is_empty());
+        assert!(differing_fields(&a, &a).is_empty());
     }
 }

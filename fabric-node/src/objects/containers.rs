@@ -12,7 +12,7 @@ use overlay::object::{EndpointSpec, Kind};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::delete::{Named, delete};
+use super::delete::{ObjectRef, delete};
 use super::store::ObjectStore;
 use crate::api::backend::Author;
 use crate::api::types::DeleteQuery;
@@ -30,7 +30,7 @@ static DELETING: Mutex<()> = Mutex::const_new(());
 type Id = (Label, Label);
 
 pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
-    let (mut applied, mut scans) = (store.context.reconcile.force(), tokio::time::interval(SCAN_INTERVAL));
+    let (mut applied, mut scans) = (store.context.reconcile.applied(), tokio::time::interval(SCAN_INTERVAL));
     scans.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut suspects = BTreeSet::new();
     loop {
@@ -52,7 +52,7 @@ pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
 /// Deletes the endpoints whose ports have lost their namespace.
 pub(crate) async fn delete_ended(store: &ObjectStore) {
     let mut waiting = Vec::new();
-    for (domain, applied) in &store.context.reconcile.force().borrow().domains {
+    for (domain, applied) in &store.context.reconcile.applied().borrow().domains {
         let ports = applied
             .ports
             .iter()
@@ -66,10 +66,10 @@ pub(crate) async fn delete_ended(store: &ObjectStore) {
 
 fn without_port(store: &ObjectStore) -> BTreeSet<Id> {
     let (catalogue, node) = (
-        store.sight.with_catalogue(Catalogue::clone),
+        store.views.with_catalogue(Catalogue::clone),
         store.membership.id().to_string(),
     );
-    let applied = store.context.reconcile.force().borrow().clone();
+    let applied = store.context.reconcile.applied().borrow().clone();
     let mut found = BTreeSet::new();
     for (domain, applied) in &applied.domains {
         let endpoints = catalogue.domain(domain).into_iter().flat_map(|it| it.endpoints.iter());
@@ -81,16 +81,16 @@ fn without_port(store: &ObjectStore) -> BTreeSet<Id> {
 
 async fn delete_if_dead(store: &ObjectStore, id @ (domain, name): &Id) {
     let (_deleting, node) = (DELETING.lock().await, store.membership.id().to_string());
-    if !store.sight.with_catalogue(|it| {
+    if !store.views.with_catalogue(|it| {
         it.domain(domain)
             .and_then(|it| it.endpoints.get(name))
             .is_some_and(|spec| runs_on(spec, &node))
     }) {
         return;
     }
-    let _attaching = store.writes.attach(domain, name).await;
+    let _attaching = store.writes.lock_endpoint(domain, name).await;
     if is_dead(store, id).await {
-        let endpoint = Named {
+        let endpoint = ObjectRef {
             kind: Kind::Endpoint,
             domain,
             name,
@@ -124,7 +124,7 @@ async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
         }
         Some(Binding::Interface { .. }) => false,
         None => store
-            .sight
+            .views
             .read(&domain)
             .view
             .is_some_and(|view| view.endpoints.get(&name).is_some_and(|it| it.attachment.is_none())),

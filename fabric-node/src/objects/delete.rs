@@ -17,7 +17,7 @@ use crate::api::types::{Attachment, DeleteQuery, Deleted};
 use crate::display::title;
 
 /// Names one object.
-pub(crate) struct Named<'a> {
+pub(crate) struct ObjectRef<'a> {
     pub(crate) kind: Kind,
     pub(crate) domain: &'a Label,
     pub(crate) name: &'a Label,
@@ -28,15 +28,15 @@ pub(crate) struct Named<'a> {
 pub(crate) async fn delete(
     store: &ObjectStore,
     author: &Author,
-    &Named { kind, domain, name }: &Named<'_>,
+    &ObjectRef { kind, domain, name }: &ObjectRef<'_>,
     ask: DeleteQuery,
     only_if: Option<Precondition>,
 ) -> Result<(Deleted, Vec<Key>), ApiError> {
-    replicas::check(&store.sight, ask.replicas)?;
+    replicas::check(&store.views, ask.replicas)?;
     let _domain = store.writes.domain(domain).read_owned().await;
-    let turn = store.writes.lock().await;
+    let guard = store.writes.lock().await;
     let gone = store
-        .sight
+        .views
         .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))
         .map_err(|error| refusal(&error, domain))?;
     privilege::check(
@@ -44,27 +44,27 @@ pub(crate) async fn delete(
         author,
         gone.iter().map(|(kind, name)| (domain, *kind, name, None)),
     )?;
-    let (author, scope) = (store.sight.author(author), Scope::Domain(domain.clone()));
+    let (author, scope) = (store.views.author(author), Scope::Domain(domain.clone()));
     let guarded: Vec<Guarded> = only_if
         .map(|asked| Guarded {
             scope: scope.clone(),
             key: kind.key(name),
-            asked,
-            place: Detail {
+            precondition: asked,
+            location: Detail {
                 object: Some(title(kind, domain, name)),
                 ..Detail::default()
             },
         })
         .into_iter()
         .collect();
-    let saw = version::check(store, &guarded)?;
+    let preconditions = version::check(store, &guarded)?;
     let deleted = gone.iter().map(|(kind, name)| title(*kind, domain, name)).collect();
     let endpoints = gone.iter().filter(|(kind, _)| *kind == Kind::Endpoint);
     let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
     let cut_off = read::attachments(store, domain, &endpoints);
     let mut warnings = Vec::from_iter(cut_off.iter().map(|(name, at)| warning(domain, name, at)));
     let released = |catalogue: &Catalogue| Some(hazards::released_ports(catalogue.domain(domain)?, &[], &gone));
-    warnings.extend(store.sight.with_catalogue(released).into_iter().flatten());
+    warnings.extend(store.views.with_catalogue(released).into_iter().flatten());
     let mut answer = Deleted {
         deleted,
         warnings,
@@ -86,13 +86,13 @@ pub(crate) async fn delete(
         // The object itself is in the last batch, but its precondition is checked before every batch.
         let written = store
             .membership
-            .write_intent_if(scope.clone(), &author, writes, saw.clone())
+            .write_intent_if(scope.clone(), &author, writes, preconditions.clone())
             .await;
-        marks.push(written.map_err(|error| version::unwritten(store, error, &guarded))?);
+        marks.push(written.map_err(|error| version::write_error(store, error, &guarded))?);
     }
-    drop(turn);
+    drop(guard);
     tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
-    answer.replicated = replicas::wait(&store.sight, &marks, ask.replicas).await;
+    answer.replicated = replicas::wait(&store.views, &marks, ask.replicas).await;
     Ok((answer, Vec::new()))
 }
 
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn not_found_error_names_only_the_object() {
         let label = |text: &str| text.parse::<Label>().expect("a label");
-        for (kind, name, said) in [
+        for (kind, name, expected) in [
             (Kind::Domain, "red", "there is no Domain red"),
             (Kind::Endpoint, "web-1", "there is no Endpoint red/web-1"),
         ] {
@@ -143,7 +143,7 @@ mod tests {
                 name: label(name),
             };
             let error = refusal(&absent, &label("red"));
-            assert_eq!((error.code, error.message.as_str()), (Code::NotFound, said));
+            assert_eq!((error.code, error.message.as_str()), (Code::NotFound, expected));
         }
     }
 

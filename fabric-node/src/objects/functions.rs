@@ -8,8 +8,8 @@ use crate::api::types::{FailMode, Function, FunctionHook, FunctionLoad, Function
 use crate::reconcile::{FunctionFile, Handle};
 
 pub(crate) async fn list(reconcile: &Handle) -> Result<Vec<Function>, ApiError> {
-    let functions = reconcile.functions().await?.map_err(|error| refusal(&error))?;
-    Ok(functions.into_iter().map(told).collect())
+    let functions = reconcile.functions().await?.map_err(|error| api_error(&error))?;
+    Ok(functions.into_iter().map(to_api).collect())
 }
 
 pub(crate) async fn load(reconcile: &Handle, load: FunctionLoad) -> Result<Function, ApiError> {
@@ -38,19 +38,19 @@ pub(crate) async fn load(reconcile: &Handle, load: FunctionLoad) -> Result<Funct
         path: load.path,
     };
     let loaded = reconcile.load_function(file).await?;
-    loaded.map(told).map_err(|error| refusal(&error))
+    loaded.map(to_api).map_err(|error| api_error(&error))
 }
 
 pub(crate) async fn remove(reconcile: &Handle, domain: &Label, name: &Label) -> Result<FunctionRemoved, ApiError> {
     let removed = reconcile.remove_function(domain.clone(), name.clone()).await?;
-    removed.map_err(|error| refusal(&error))?;
+    removed.map_err(|error| api_error(&error))?;
     Ok(FunctionRemoved {
         domain: domain.to_string(),
         name: name.to_string(),
     })
 }
 
-fn told(function: LoadedFunction) -> Function {
+fn to_api(function: LoadedFunction) -> Function {
     Function {
         domain: function.domain.to_string(),
         name: function.name.to_string(),
@@ -68,7 +68,7 @@ fn told(function: LoadedFunction) -> Function {
     }
 }
 
-fn refusal(error: &FunctionError) -> ApiError {
+fn api_error(error: &FunctionError) -> ApiError {
     let code = match error {
         FunctionError::NoDomain(_) | FunctionError::NoFunction { .. } => Code::NotFound,
         FunctionError::File { .. } => Code::BadRequest,

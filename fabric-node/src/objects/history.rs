@@ -16,30 +16,30 @@ use super::version;
 use crate::api::types::changes::{Diff, History, HistoryEntry, ObjectDiff, Side, VersionState, Written};
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::{Moment, end_of};
-use crate::display::{called, no_domain, rfc3339, title};
-use crate::reconcile::views::Sight;
+use crate::display::{domain_not_found, node_names, rfc3339, title};
+use crate::reconcile::views::ViewReader;
 use crate::wallclock;
 
 /// Limit on the encoded size of the objects in one response. Their JSON is a few times larger.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The known versions of a domain's objects.
-pub(crate) async fn timeline(sight: &Sight, domain: &Label) -> Result<Timeline, ApiError> {
-    if !sight.domains().contains(domain) {
-        return Err(no_domain(domain));
+pub(crate) async fn timeline(view_reader: &ViewReader, domain: &Label) -> Result<Timeline, ApiError> {
+    if !view_reader.domains().contains(domain) {
+        return Err(domain_not_found(domain));
     }
-    Ok(Timeline::new(sight.membership.history(&scope(domain)).await?))
+    Ok(Timeline::new(view_reader.membership.history(&scope(domain)).await?))
 }
 
 /// Versions of a domain's objects, newest first.
 pub(crate) async fn history(
-    sight: &Sight,
+    view_reader: &ViewReader,
     domain: &Label,
     (kind, name): (Option<Kind>, Option<&Label>),
     limit: usize,
 ) -> Result<History, ApiError> {
-    let (timeline, names) = (timeline(sight, domain).await?, sight.names());
-    let current = current(sight, domain);
+    let (timeline, names) = (timeline(view_reader, domain).await?, view_reader.node_names());
+    let current = current_versions(view_reader, domain);
     let wanted = |entry: &Entry<'_>| {
         let Some((of, called)) = Kind::of_key(&entry.version.value().key) else {
             return false;
@@ -49,11 +49,11 @@ pub(crate) async fn history(
     let (mut entries, mut bytes, mut more) = (Vec::new(), 0, false);
     for entry in timeline.entries().iter().filter(|entry| wanted(entry)) {
         bytes += entry.version.raw().len();
-        if entries.len() == limit || bytes > ANSWER_BYTES_MAX {
+        if entries.len() == limit || bytes > RESPONSE_BYTES_MAX {
             more = true;
             break;
         }
-        entries.push(shown(entry, &current, &names));
+        entries.push(history_entry(entry, &current, &names));
     }
     Ok(History {
         domain: domain.to_string(),
@@ -63,8 +63,8 @@ pub(crate) async fn history(
 }
 
 /// The versions that have not been superseded, each labelled as its object's current version or a conflicting one.
-fn current(sight: &Sight, domain: &Label) -> BTreeMap<Digest, VersionState> {
-    sight.membership.read(|replica| {
+fn current_versions(view_reader: &ViewReader, domain: &Label) -> BTreeMap<Digest, VersionState> {
+    view_reader.membership.read(|replica| {
         let states = |siblings: &Siblings| {
             let states = std::iter::once(VersionState::Shown).chain(std::iter::repeat(VersionState::Sibling));
             let versions = siblings.versions().map(Signed::digest);
@@ -76,7 +76,11 @@ fn current(sight: &Sight, domain: &Label) -> BTreeMap<Digest, VersionState> {
     })
 }
 
-fn shown(entry: &Entry<'_>, current: &BTreeMap<Digest, VersionState>, names: &BTreeMap<NodeId, Label>) -> HistoryEntry {
+fn history_entry(
+    entry: &Entry<'_>,
+    current: &BTreeMap<Digest, VersionState>,
+    names: &BTreeMap<NodeId, Label>,
+) -> HistoryEntry {
     let intent = entry.version.value();
     let state = current.get(&entry.version.digest());
     HistoryEntry {
@@ -87,7 +91,7 @@ fn shown(entry: &Entry<'_>, current: &BTreeMap<Digest, VersionState>, names: &BT
         action: entry.act.into(),
         author: intent.author.to_string(),
         node: intent.dot.writer.to_string(),
-        node_name: called(&[intent.dot.writer], names).concat(),
+        node_name: node_names(&[intent.dot.writer], names).concat(),
         state: state.copied().unwrap_or(VersionState::Replaced),
         gap: entry.gap,
         spec: spec(intent),
@@ -132,10 +136,10 @@ pub(crate) struct Changes {
 }
 
 /// Compares a domain at a past time with the present.
-pub(crate) async fn changes(sight: &Sight, domain: &Label, moment: &Moment) -> Result<Changes, ApiError> {
-    let timeline = timeline(sight, domain).await?;
+pub(crate) async fn changes(view_reader: &ViewReader, domain: &Label, moment: &Moment) -> Result<Changes, ApiError> {
+    let timeline = timeline(view_reader, domain).await?;
     let at = stamp(&timeline, domain, moment)?;
-    let held: BTreeMap<Key, Siblings> = sight.membership.read(|replica| {
+    let held: BTreeMap<Key, Siblings> = view_reader.membership.read(|replica| {
         let scope = scope(domain);
         let objects = replica.intents(&scope);
         objects.map(|(key, siblings)| (key.clone(), siblings.clone())).collect()
@@ -209,8 +213,8 @@ fn stamp(timeline: &Timeline, domain: &Label, moment: &Moment) -> Result<Stamp, 
 }
 
 /// Lists the objects that differ between a past time and the present, with both versions.
-pub(crate) async fn diff(sight: &Sight, domain: &Label, moment: &Moment) -> Result<Diff, ApiError> {
-    let changes = changes(sight, domain, moment).await?;
+pub(crate) async fn diff(view_reader: &ViewReader, domain: &Label, moment: &Moment) -> Result<Diff, ApiError> {
+    let changes = changes(view_reader, domain, moment).await?;
     let (mut objects, mut bytes, mut more) = (Vec::new(), 0, false);
     for change in &changes.changes {
         let shown = change.now.as_ref().and_then(|now| now.versions().next());
@@ -219,7 +223,7 @@ pub(crate) async fn diff(sight: &Sight, domain: &Label, moment: &Moment) -> Resu
             .flatten()
             .map(|version| version.raw().len())
             .sum::<usize>();
-        if bytes > ANSWER_BYTES_MAX {
+        if bytes > RESPONSE_BYTES_MAX {
             more = true;
             break;
         }
@@ -234,7 +238,7 @@ pub(crate) async fn diff(sight: &Sight, domain: &Label, moment: &Moment) -> Resu
         domain: domain.to_string(),
         at: rfc3339(changes.at),
         objects,
-        unknown: changes.unknown.iter().map(|key| named(domain, key)).collect(),
+        unknown: changes.unknown.iter().map(|key| display_name(domain, key)).collect(),
         more,
     })
 }
@@ -250,7 +254,7 @@ fn side(version: &Signed<Intent>) -> Side {
 }
 
 /// An object's name for messages, even if its kind is unknown.
-pub(crate) fn named(domain: &Label, key: &Key) -> String {
+pub(crate) fn display_name(domain: &Label, key: &Key) -> String {
     match Kind::of_key(key) {
         Some((kind, name)) => title(kind, domain, &name),
         None => format!("{} {domain}/{}", key.kind, key.name),
@@ -287,7 +291,7 @@ mod tests {
     fn compare_finds_changed_unchanged_and_unknown_objects() {
         let mut writer = Writer::new();
         let texts = [Some("10.0.0.0/24"), Some("10.0.1.0/24"), None, Some("10.0.0.0/24")];
-        let versions: Vec<_> = (1..).zip(texts).map(|(at, text)| writer.writes(at, text)).collect();
+        let versions: Vec<_> = (1..).zip(texts).map(|(at, text)| writer.write_lan(at, text)).collect();
         let (timeline, held) = (Timeline::new(versions.clone()), held(&writer));
         let compared = |millis| {
             compare(
@@ -326,7 +330,7 @@ mod tests {
     #[test]
     fn moment_resolves_from_a_time_or_a_version() {
         let mut writer = Writer::new();
-        let version = writer.writes(7, Some("10.0.0.0/24"));
+        let version = writer.write_lan(7, Some("10.0.0.0/24"));
         let timeline = Timeline::new([version.clone()]);
         let at = |text: &str| stamp(&timeline, &red(), &text.parse().expect("a moment"));
         assert_eq!(at(&version::of_record(&version).to_string()), Ok(version.value().stamp));

@@ -19,7 +19,7 @@ pub(super) fn check<'a>(
     changes: impl IntoIterator<Item = (&'a Label, Kind, &'a Label, Option<&'a Spec>)>,
 ) -> Result<(), ApiError> {
     let Author::Restricted(..) = author else { return Ok(()) };
-    let (catalogue, empty) = (store.sight.with_catalogue(Catalogue::clone), Contents::default());
+    let (catalogue, empty) = (store.views.with_catalogue(Catalogue::clone), Contents::default());
     for (domain, kind, name, new) in changes {
         author.check(domain.as_str(), true)?;
         let contents = catalogue.domain(domain).unwrap_or(&empty);

@@ -18,26 +18,26 @@ use super::store::ObjectStore;
 use super::version;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
-use crate::display::{missing, no_domain, rfc3339, state};
+use crate::display::{domain_not_found, object_not_found, peer_state, rfc3339};
 use crate::endpoint::binding;
-use crate::reconcile::applied::Force;
+use crate::reconcile::applied::AppliedState;
 use crate::rpc;
 
 /// How long `describe` waits for the hosts.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Objects of a kind, by domain and name.
 pub(crate) fn list(store: &ObjectStore, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
     let domains: Vec<Label> = match domain {
         Some(domain) => vec![domain.clone()],
-        None => store.sight.domains().into_iter().collect(),
+        None => store.views.domains().into_iter().collect(),
     };
     let reader = Reader::new(store);
     let mut objects = Vec::new();
     for name in &domains {
         match reader.domain(name) {
             Some(view) => objects.extend(reader.objects(name, &view, kind, None)),
-            None if domain.is_some() => return Err(no_domain(name)),
+            None if domain.is_some() => return Err(domain_not_found(name)),
             None => {}
         }
     }
@@ -53,14 +53,14 @@ pub(crate) async fn describe(
     programmed: bool,
 ) -> Result<Object, ApiError> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain).ok_or_else(|| no_domain(domain))?;
+    let view = reader.domain(domain).ok_or_else(|| domain_not_found(domain))?;
     let found = reader.objects(domain, &view, kind, Some(name)).pop();
-    let mut object = found.ok_or_else(|| missing(kind, domain, name))?;
+    let mut object = found.ok_or_else(|| object_not_found(kind, domain, name))?;
     if programmed {
         let marks = marks(store, kind, domain, name);
         let context = &store.context;
         let hosts = context.hosts(domain);
-        object.status.programmed = Some(rpc::confirm(context, &marks, &hosts, Instant::now() + ASK_MAX).await);
+        object.status.programmed = Some(rpc::confirm(context, &marks, &hosts, Instant::now() + CALL_TIMEOUT).await);
     }
     Ok(object)
 }
@@ -77,8 +77,8 @@ pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Lab
     let reader = Reader::new(store);
     let view = reader.domain(domain);
     let of = |name: &&Label| {
-        let (at, said) = view.as_ref()?.endpoints.get(*name)?.attachment.as_ref()?;
-        Some(((*name).clone(), reader.attachment(*at, said)))
+        let (at, attachment) = view.as_ref()?.endpoints.get(*name)?.attachment.as_ref()?;
+        Some(((*name).clone(), reader.attachment(*at, attachment)))
     };
     endpoints.iter().filter_map(of).collect()
 }
@@ -87,18 +87,18 @@ pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Lab
 /// nodes can be asked whether they have applied them.
 fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<Mark> {
     let scope = Scope::Domain(domain.clone());
-    let mut marks = vec![store.sight.versions(&scope, [kind.key(name)])];
+    let mut marks = vec![store.views.versions(&scope, [kind.key(name)])];
     if kind == Kind::Endpoint {
         let attachment = overlay::fact::Attachment::key(name);
         marks.extend(store.membership.read(|replica| {
-            let said = replica.facts(&scope).filter(|fact| fact.key == attachment);
+            let facts = replica.facts(&scope).filter(|fact| fact.key == attachment);
             let mark = |fact: &Fact| Mark::Facts {
                 origin: fact.origin,
                 scope: scope.clone(),
                 epoch: fact.epoch,
                 seq: fact.seq,
             };
-            said.map(mark).collect::<Vec<Mark>>()
+            facts.map(mark).collect::<Vec<Mark>>()
         }));
     }
     marks
@@ -108,7 +108,7 @@ fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<M
 struct Reader<'a> {
     store: &'a ObjectStore,
     members: BTreeMap<NodeId, Member>,
-    force: Force,
+    applied: AppliedState,
 }
 
 impl<'a> Reader<'a> {
@@ -122,12 +122,12 @@ impl<'a> Reader<'a> {
         Self {
             store,
             members,
-            force: store.context.reconcile.force().borrow().clone(),
+            applied: store.context.reconcile.applied().borrow().clone(),
         }
     }
 
     fn domain(&self, name: &Label) -> Option<View> {
-        self.store.sight.read(name).view
+        self.store.views.read(name).view
     }
 
     fn objects(&self, domain: &Label, view: &View, kind: Kind, only: Option<&Label>) -> Vec<Object> {
@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
                 .flat_map(|seen| seen.addresses())
                 .map(|ip| ip.to_string())
                 .collect(),
-            attachment: attachment.map(|(node, said)| self.attachment(*node, said)),
+            attachment: attachment.map(|(node, published)| self.attachment(*node, published)),
             vni: segment.map(|segment| segment.vni.get()),
             mtu: segment.map(|segment| segment.mtu),
             ..ObjectStatus::default()
@@ -193,27 +193,31 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn attachment(&self, node: NodeId, said: &overlay::fact::Attachment) -> Attachment {
+    fn attachment(&self, node: NodeId, attachment: &overlay::fact::Attachment) -> Attachment {
         let member = self.members.get(&node);
         Attachment {
             node: node.to_string(),
             name: member.map_or_else(|| node.to_string(), |member| member.record.name.to_string()),
-            state: member.map_or(PeerState::Dead, |member| state(member.liveness)),
-            counter: said.counter,
-            binding: binding::describe(&said.binding),
+            state: member.map_or(PeerState::Dead, |member| peer_state(member.liveness)),
+            counter: attachment.counter,
+            binding: binding::describe(&attachment.binding),
         }
     }
 
     fn conditions(&self, domain: &Label, kind: Kind, name: &Label) -> Vec<Condition> {
-        let Some(in_force) = self.force.domains.get(domain) else {
+        let Some(applied_domain) = self.applied.domains.get(domain) else {
             return Vec::new();
         };
-        let known = in_force.conditions.get(&(kind, name.to_string())).into_iter().flatten();
+        let known = applied_domain
+            .conditions
+            .get(&(kind, name.to_string()))
+            .into_iter()
+            .flatten();
         let known = known.map(|it| Condition {
             reason: it.reason.to_owned(),
             message: it.message.clone().into_owned(),
         });
-        let port = in_force.ports.get(name).filter(|_| kind == Kind::Endpoint);
+        let port = applied_domain.ports.get(name).filter(|_| kind == Kind::Endpoint);
         let waiting = port.and_then(|port| match port {
             datapath::PortState::Waiting(why) => Some(Condition::new(ConditionReason::PortWaiting, why)),
             datapath::PortState::Programmed { .. } => None,

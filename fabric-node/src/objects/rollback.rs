@@ -11,14 +11,14 @@ use overlay::catalogue::Catalogue;
 use overlay::object::{Kind, Object, Spec};
 use overlay::view::View;
 
-use super::history::{self, Change, Changes, named, scope};
+use super::history::{self, Change, Changes, display_name, scope};
 use super::store::ObjectStore;
 use super::{privilege, version};
 use crate::api::backend::Author;
 use crate::api::types::changes::{RolledBack, RolledBackObject, Written};
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::moment::Moment;
-use crate::display::{called, rfc3339, title};
+use crate::display::{node_names, rfc3339, title};
 
 /// Restores a domain's objects to their state at `to`.
 pub(crate) async fn rollback(
@@ -29,8 +29,8 @@ pub(crate) async fn rollback(
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
     let _domain = store.writes.domain(domain).read_owned().await;
-    let _turn = store.writes.lock().await;
-    let mut changes = history::changes(&store.sight, domain, to).await?;
+    let _guard = store.writes.lock().await;
+    let mut changes = history::changes(&store.views, domain, to).await?;
     skip_containers(&mut changes.changes);
     for change in &changes.changes {
         privilege::check_record(
@@ -41,21 +41,21 @@ pub(crate) async fn rollback(
             change.then.as_ref().map(|it| it.value()),
         )?;
     }
-    let mut obstacles = unknown(domain, &changes);
-    let (view, names) = (store.sight.read(domain).view, store.sight.names());
-    obstacles.extend(attached(view.as_ref(), &names, domain, &changes));
+    let mut obstacles = unknown_versions(domain, &changes);
+    let (view, names) = (store.views.read(domain).view, store.views.node_names());
+    obstacles.extend(attached_endpoints(view.as_ref(), &names, domain, &changes));
     if obstacles.is_empty() {
-        obstacles = inadmissible(store.sight.with_catalogue(Catalogue::clone), domain, &changes);
+        obstacles = admission_errors(store.views.with_catalogue(Catalogue::clone), domain, &changes);
     }
-    refuse(domain, &changes, obstacles)?;
+    check_feasible(domain, &changes, obstacles)?;
     let done = RolledBack {
         domain: domain.to_string(),
         to: rfc3339(changes.at),
         dry_run,
-        objects: changes.changes.iter().map(told).collect(),
+        objects: changes.changes.iter().map(rolled_back_object).collect(),
     };
     if !dry_run && !changes.changes.is_empty() {
-        let author = store.sight.author(author);
+        let author = store.views.author(author);
         write(store, &author, domain, changes.changes).await?;
         tracing::info!(%author, %domain, to = %done.to, objects = done.objects.len(), "rolled back");
     }
@@ -83,30 +83,30 @@ fn skip_containers(changes: &mut Vec<Change>) {
 }
 
 async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<Change>) -> Result<(), ApiError> {
-    let (mut writes, mut saw) = (Vec::new(), Vec::new());
+    let (mut writes, mut preconditions) = (Vec::new(), Vec::new());
     for Change { key, then, now } in changes {
-        saw.push(ExpectedVersions {
+        preconditions.push(ExpectedVersions {
             key: key.clone(),
             versions: now.as_ref().map(Siblings::digest),
         });
         let body = then.and_then(|then| then.value().body.clone());
-        let body = body.map(|body| version::follow(store, &scope(domain), &key, body));
+        let body = body.map(|body| version::inherit_age(store, &scope(domain), &key, body));
         writes.push(IntentWrite { key, body });
     }
     let written = store
         .membership
-        .write_intent_if(scope(domain), author, writes, saw)
+        .write_intent_if(scope(domain), author, writes, preconditions)
         .await;
     written.map(drop).map_err(|error| match error {
         WriteError::Changed(key) => ApiError::try_again(format!(
             "{} was changed concurrently; nothing was changed: try again",
-            named(domain, &key)
+            display_name(domain, &key)
         )),
         other => other.into(),
     })
 }
 
-fn refuse(domain: &Label, changes: &Changes, details: Vec<Detail>) -> Result<(), ApiError> {
+fn check_feasible(domain: &Label, changes: &Changes, details: Vec<Detail>) -> Result<(), ApiError> {
     let count = changes.changes.len();
     if !details.is_empty() {
         let message = format!("domain {domain} cannot be rolled back; nothing was changed");
@@ -127,27 +127,32 @@ fn refuse(domain: &Label, changes: &Changes, details: Vec<Detail>) -> Result<(),
 
 fn obstacle(domain: &Label, key: &Key, message: impl Into<String>) -> Detail {
     Detail {
-        object: Some(named(domain, key)),
+        object: Some(display_name(domain, key)),
         message: message.into(),
         ..Detail::default()
     }
 }
 
-fn unknown(domain: &Label, changes: &Changes) -> Vec<Detail> {
+fn unknown_versions(domain: &Label, changes: &Changes) -> Vec<Detail> {
     let why = "its earlier version is not known on this node: it was replaced while this node was offline, or has expired from \
      the history; try another node, or a later time";
     changes.unknown.iter().map(|key| obstacle(domain, key, why)).collect()
 }
 
 /// Error details for attached endpoints that the rollback would delete.
-fn attached(view: Option<&View>, names: &BTreeMap<NodeId, Label>, domain: &Label, changes: &Changes) -> Vec<Detail> {
+fn attached_endpoints(
+    view: Option<&View>,
+    names: &BTreeMap<NodeId, Label>,
+    domain: &Label,
+    changes: &Changes,
+) -> Vec<Detail> {
     let gone = changes.changes.iter().filter(|change| change.then.is_none());
     let attached = gone.filter_map(|change| {
         let (Kind::Endpoint, name) = Kind::of_key(&change.key)? else {
             return None;
         };
         let (node, _) = view?.endpoints.get(&name)?.attachment.as_ref()?;
-        let host = called(&[*node], names).concat();
+        let host = node_names(&[*node], names).concat();
         let why = format!(
             "it did not exist then, and is attached on {host}: `fabricctl endpoint detach {domain}/{name}` there first"
         );
@@ -157,7 +162,7 @@ fn attached(view: Option<&View>, names: &BTreeMap<NodeId, Label>, domain: &Label
 }
 
 /// Runs admission on the rolled-back domain against the current state of the other domains, and returns the refusals.
-fn inadmissible(mut catalogue: Catalogue, domain: &Label, changes: &Changes) -> Vec<Detail> {
+fn admission_errors(mut catalogue: Catalogue, domain: &Label, changes: &Changes) -> Vec<Detail> {
     let (mut objects, mut wrong) = (Vec::new(), Vec::new());
     for change in &changes.changes {
         if let (None, Some((kind, name))) = (&change.then, Kind::of_key(&change.key)) {
@@ -197,7 +202,7 @@ fn inadmissible(mut catalogue: Catalogue, domain: &Label, changes: &Changes) -> 
     wrong
 }
 
-fn told(change: &Change) -> RolledBackObject {
+fn rolled_back_object(change: &Change) -> RolledBackObject {
     let is_there = change.now.as_ref().is_some_and(|now| now.visible().body.is_some());
     RolledBackObject {
         kind: change.key.kind.to_string(),
@@ -248,58 +253,64 @@ mod tests {
     #[test]
     fn admission_failure_blocks_rollback() {
         let mut writer = Writer::new();
-        let then = writer.writes(1, Some("10.0.0.0/24"));
-        writer.writes(2, None);
+        let then = writer.write_lan(1, Some("10.0.0.0/24"));
+        writer.write_lan(2, None);
         let changes = changes(Some(then), &writer);
         let mut catalogue = Catalogue::default();
         catalogue.insert(object("{kind: Domain, name: red}"), Stamp::default());
-        assert_eq!(inadmissible(catalogue.clone(), &label("red"), &changes), []);
+        assert_eq!(admission_errors(catalogue.clone(), &label("red"), &changes), []);
         catalogue.insert(object("{kind: Domain, name: blue}"), Stamp::default());
         let taken = "{kind: Network, domain: blue, name: lan, spec: {subnets: [10.9.0.0/24], vni: 7}}";
         catalogue.insert(object(taken), Stamp::default());
-        let wrong = inadmissible(catalogue, &label("red"), &changes);
+        let wrong = admission_errors(catalogue, &label("red"), &changes);
         let [detail] = &wrong[..] else { panic!("{wrong:?}") };
         assert_eq!(detail.object.as_deref(), Some("Network red/lan"));
         assert!(detail.message.contains("belongs to network blue/lan"), "{detail:?}");
-        let unknown = unknown(&label("red"), &changes);
+        let unknown = unknown_versions(&label("red"), &changes);
         assert_eq!(unknown[0].object.as_deref(), Some("Router red/core"));
-        let told = told(&changes.changes[0]);
-        assert_eq!((told.action, told.as_of.is_some()), (Written::Created, true));
+        let rolled_back = rolled_back_object(&changes.changes[0]);
+        assert_eq!(
+            (rolled_back.action, rolled_back.as_of.is_some()),
+            (Written::Created, true)
+        );
     }
 
     #[test]
     fn objects_to_be_deleted_do_not_conflict() {
         let mut writer = Writer::new();
-        writer.writes(1, Some("10.0.0.0/24"));
+        writer.write_lan(1, Some("10.0.0.0/24"));
         let mut catalogue = Catalogue::default();
         catalogue.insert(object("{kind: Domain, name: red}"), Stamp::default());
         let there = "{kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 7}}";
         catalogue.insert(object(there), Stamp::default());
         let mut other = changes(None, &writer);
         let mut elsewhere = Writer::new();
-        let old = elsewhere.writes(1, Some("10.0.0.0/24"));
+        let old = elsewhere.write_lan(1, Some("10.0.0.0/24"));
         // The same subnet and VNI had another name at the rollback time.
         let mut renamed = old.value().clone();
         renamed.key = Kind::Network.key(&label("old"));
-        other.same.push(elsewhere.signs(renamed));
-        assert_eq!(inadmissible(catalogue.clone(), &label("red"), &other), []);
+        other.same.push(elsewhere.sign(renamed));
+        assert_eq!(admission_errors(catalogue.clone(), &label("red"), &other), []);
         other.changes.clear();
         assert!(
-            !inadmissible(catalogue, &label("red"), &other).is_empty(),
+            !admission_errors(catalogue, &label("red"), &other).is_empty(),
             "the networks conflict if both exist"
         );
-        assert_eq!(told(&changes(None, &writer).changes[0]).action, Written::Deleted);
+        assert_eq!(
+            rolled_back_object(&changes(None, &writer).changes[0]).action,
+            Written::Deleted
+        );
     }
 
     #[test]
     fn oversized_rollback_is_refused_with_advice() {
         let mut writer = Writer::new();
-        let then = writer.writes(1, Some("10.0.0.0/24"));
+        let then = writer.write_lan(1, Some("10.0.0.0/24"));
         let mut changes = changes(Some(then), &writer);
-        assert_eq!(refuse(&label("red"), &changes, Vec::new()), Ok(()));
+        assert_eq!(check_feasible(&label("red"), &changes, Vec::new()), Ok(()));
         let one = changes.changes[0].clone();
         changes.changes = vec![one; BATCH_RECORDS_MAX + 1];
-        let error = refuse(&label("red"), &changes, Vec::new()).expect_err("too many");
+        let error = check_feasible(&label("red"), &changes, Vec::new()).expect_err("too many");
         assert!(
             error.message.contains("257 objects") && error.message.contains("in steps"),
             "{error}"

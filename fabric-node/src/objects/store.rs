@@ -7,25 +7,25 @@ use membership::service::Membership;
 
 use crate::api::types::Progress;
 use crate::context::Context;
-use crate::reconcile::views::Sight;
-use crate::write_lock::Turns;
+use crate::reconcile::views::ViewReader;
+use crate::write_lock::WriteLock;
 
 /// Handles to the parts of the daemon that object operations use.
 #[derive(Debug)]
 pub(crate) struct ObjectStore {
     pub(crate) membership: Membership,
-    pub(crate) sight: Sight,
+    pub(crate) views: ViewReader,
     pub(crate) context: Context,
     /// Held from checking a change until it is written.
-    pub(crate) writes: Arc<Turns>,
-    pub(crate) progress: Running,
+    pub(crate) writes: Arc<WriteLock>,
+    pub(crate) progress: ApplyProgress,
 }
 
 /// The progress of running applies, by the ID that their client chose.
 #[derive(Debug, Default)]
-pub(crate) struct Running(Mutex<BTreeMap<u32, Progress>>);
+pub(crate) struct ApplyProgress(Mutex<BTreeMap<u32, Progress>>);
 
-impl Running {
+impl ApplyProgress {
     pub(crate) fn get(&self, id: u32) -> Progress {
         self.0
             .lock()

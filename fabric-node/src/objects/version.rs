@@ -15,7 +15,7 @@ use crate::display::rfc3339;
 
 /// The first cluster version in which objects record their age: since when they have held exclusive resources such as a
 /// VNI.
-const AGES: u16 = 2;
+const AGE_SINCE: u16 = 2;
 
 /// An object's version: the digest of its record or, during a conflict, a digest over all its records.
 pub(crate) fn of(siblings: &Siblings) -> Version {
@@ -36,7 +36,7 @@ pub(crate) fn of_record(record: &Signed<Intent>) -> Version {
 }
 
 /// An object's current version.
-pub(crate) fn held(store: &ObjectStore, scope: &Scope, key: &Key) -> Option<Version> {
+pub(crate) fn current(store: &ObjectStore, scope: &Scope, key: &Key) -> Option<Version> {
     store.membership.read(|replica| replica.intent(scope, key).map(of))
 }
 
@@ -45,33 +45,33 @@ pub(crate) fn held(store: &ObjectStore, scope: &Scope, key: &Key) -> Option<Vers
 pub(crate) struct Guarded {
     pub(crate) scope: Scope,
     pub(crate) key: Key,
-    pub(crate) asked: Precondition,
+    pub(crate) precondition: Precondition,
     /// The object's location in the request, for error details.
-    pub(crate) place: Detail,
+    pub(crate) location: Detail,
 }
 
 /// Checks the preconditions. Returns the versions that were seen, so that the write can be made conditional on them.
 pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<ExpectedVersions>, ApiError> {
-    let (saw, wrong) = store.membership.read(|replica| {
+    let (preconditions, wrong) = store.membership.read(|replica| {
         let held: Vec<_> = guarded
             .iter()
             .map(|it| (it, replica.intent(&it.scope, &it.key)))
             .collect();
         let wrong: Vec<Guarded> = held
             .iter()
-            .filter(|(it, held)| !holds(&it.asked, *held))
+            .filter(|(it, held)| !holds(&it.precondition, *held))
             .map(|(it, _)| (*it).clone())
             .collect();
-        let saw = |(it, held): (&Guarded, Option<&Siblings>)| ExpectedVersions {
+        let preconditions = |(it, held): (&Guarded, Option<&Siblings>)| ExpectedVersions {
             key: it.key.clone(),
             versions: held.map(Siblings::digest),
         };
-        (held.into_iter().map(saw).collect(), wrong)
+        (held.into_iter().map(preconditions).collect(), wrong)
     });
     match wrong.is_empty() {
-        true => Ok(saw),
+        true => Ok(preconditions),
         false => {
-            let refusal = refusal(store, &wrong);
+            let refusal = precondition_error(store, &wrong);
             let message = format!("{}; nothing was changed", refusal.message);
             Err(ApiError { message, ..refusal })
         }
@@ -88,18 +88,18 @@ fn holds(asked: &Precondition, held: Option<&Siblings>) -> bool {
 }
 
 /// Converts a write error. A change between the check and the write is reported as a failed precondition.
-pub(crate) fn unwritten(store: &ObjectStore, error: WriteError, guarded: &[Guarded]) -> ApiError {
+pub(crate) fn write_error(store: &ObjectStore, error: WriteError, guarded: &[Guarded]) -> ApiError {
     match &error {
         WriteError::Changed(key) => {
             let wrong: Vec<Guarded> = guarded.iter().filter(|it| it.key == *key).cloned().collect();
-            refusal(store, &wrong)
+            precondition_error(store, &wrong)
         }
         _ => error.into(),
     }
 }
 
 /// The error for failed preconditions, with the current state of each object.
-fn refusal(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
+fn precondition_error(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
     ApiError {
         code: Code::PreconditionFailed,
         message: "version conflict: fetch the current version (`fabricctl get … -o yaml`) and repeat the change"
@@ -111,7 +111,7 @@ fn refusal(store: &ObjectStore, wrong: &[Guarded]) -> ApiError {
 fn detail(store: &ObjectStore, it: &Guarded) -> Detail {
     let message = store.membership.read(|replica| {
         let held = replica.intent(&it.scope, &it.key);
-        told(&it.asked, held)
+        describe_mismatch(&it.precondition, held)
     });
     let current = match (&it.scope, Kind::of_key(&it.key)) {
         (Scope::Domain(domain), Some((kind, name))) => read::find(store, kind, domain, &name),
@@ -120,11 +120,11 @@ fn detail(store: &ObjectStore, it: &Guarded) -> Detail {
     Detail {
         message,
         current: current.map(Box::new),
-        ..it.place.clone()
+        ..it.location.clone()
     }
 }
 
-fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
+fn describe_mismatch(asked: &Precondition, held: Option<&Siblings>) -> String {
     let Some(held) = held else {
         return format!("it does not exist; expected {asked}");
     };
@@ -144,8 +144,8 @@ fn told(asked: &Precondition, held: Option<&Siblings>) -> String {
 
 /// Carries an object's age over from the versions that `body` replaces, once the cluster version supports ages. The age
 /// decides between objects that want the same exclusive resource.
-pub(crate) fn follow(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) -> Body {
-    let Some((kind, _)) = Kind::of_key(key).filter(|_| store.membership.upgrade().agreed >= AGES) else {
+pub(crate) fn inherit_age(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) -> Body {
+    let Some((kind, _)) = Kind::of_key(key).filter(|_| store.membership.upgrade().agreed >= AGE_SINCE) else {
         return body;
     };
     store.membership.read(|replica| {
@@ -155,7 +155,7 @@ pub(crate) fn follow(store: &ObjectStore, scope: &Scope, key: &Key, body: Body) 
 }
 
 /// Whether an object has conflicting versions.
-pub(crate) fn disagree(replica: &Replica, scope: &Scope, key: &Key) -> bool {
+pub(crate) fn has_conflict(replica: &Replica, scope: &Scope, key: &Key) -> bool {
     replica.intent(scope, key).is_some_and(|held| held.all().count() > 1)
 }
 
@@ -167,31 +167,31 @@ mod tests {
     #[test]
     fn precondition_on_one_sibling_fails_during_a_conflict() {
         let (mut here, mut there) = (Writer::new(), Writer::new());
-        let first = here.writes(1, Some("10.0.0.0/24"));
-        there.hears(&first);
-        let mine = here.writes(2, Some("10.0.1.0/24"));
-        let theirs = there.writes(3, Some("10.0.2.0/24"));
+        let first = here.write_lan(1, Some("10.0.0.0/24"));
+        there.receive(&first);
+        let mine = here.write_lan(2, Some("10.0.1.0/24"));
+        let theirs = there.write_lan(3, Some("10.0.2.0/24"));
         let asks = |version: Version| Precondition::Version(vec![version]);
         let alone = here.lan();
         assert_eq!(of(&alone), of_record(&mine));
         assert!(holds(&asks(of_record(&mine)), Some(&alone)));
         assert!(!holds(&asks(of_record(&first)), Some(&alone)));
 
-        here.hears(&theirs);
-        there.hears(&mine);
+        here.receive(&theirs);
+        there.receive(&mine);
         let both = here.lan();
         assert_eq!(of(&both), of(&there.lan()), "the version is the same on every node");
         for one in [&first, &mine, &theirs] {
             assert!(!holds(&asks(of_record(one)), Some(&both)));
         }
         assert!(holds(&asks(of(&both)), Some(&both)) && holds(&Precondition::Present, Some(&both)));
-        let said = told(&asks(of_record(&mine)), Some(&both));
+        let message = describe_mismatch(&asks(of_record(&mine)), Some(&both));
         assert!(
-            said.contains("2 versions disagree") && said.contains(&of(&both).to_string()),
-            "{said}"
+            message.contains("2 versions disagree") && message.contains(&of(&both).to_string()),
+            "{message}"
         );
 
-        let settled = here.writes(4, Some("10.0.1.0/24"));
+        let settled = here.write_lan(4, Some("10.0.1.0/24"));
         assert_eq!(of(&here.lan()), of_record(&settled));
         assert!(!holds(&asks(of(&both)), Some(&here.lan())));
     }
@@ -200,16 +200,19 @@ mod tests {
     fn deleted_object_is_absent_unless_a_sibling_exists() {
         let (mut here, mut there) = (Writer::new(), Writer::new());
         assert!(holds(&Precondition::Absent, None) && !holds(&Precondition::Present, None));
-        let first = here.writes(1, Some("10.0.0.0/24"));
+        let first = here.write_lan(1, Some("10.0.0.0/24"));
         assert!(!holds(&Precondition::Absent, Some(&here.lan())));
-        there.hears(&first);
-        let change = there.writes(2, Some("10.0.1.0/24"));
-        let deletion = here.writes(3, None);
+        there.receive(&first);
+        let change = there.write_lan(2, Some("10.0.1.0/24"));
+        let deletion = here.write_lan(3, None);
         let gone = here.lan();
         assert!(holds(&Precondition::Absent, Some(&gone)) && !holds(&Precondition::Present, Some(&gone)));
         assert!(holds(&Precondition::Version(vec![of_record(&deletion)]), Some(&gone)));
-        assert!(told(&Precondition::Present, Some(&gone)).contains("deleted 1970-01-01T00:00:00.003Z by alice@h1"));
-        here.hears(&change);
+        assert!(
+            describe_mismatch(&Precondition::Present, Some(&gone))
+                .contains("deleted 1970-01-01T00:00:00.003Z by alice@h1")
+        );
+        here.receive(&change);
         assert!(
             !holds(&Precondition::Absent, Some(&here.lan())),
             "a concurrent update keeps the object present"

@@ -59,11 +59,11 @@ pub(super) enum Subject {
 struct Session {
     domain: Label,
     polled: Instant,
-    probe: Probe,
+    kind: SessionKind,
 }
 
 #[derive(Debug)]
-enum Probe {
+enum SessionKind {
     Trace(LiveTrace),
     Capture(Capture, Label, PortId),
 }
@@ -111,7 +111,7 @@ impl Agent {
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,
             Call::ChainProblems(domain) => {
-                function::status::problems(&self.node.reconcile, &self.node.sight.name(), domain)
+                function::status::problems(&self.node.reconcile, &self.node.views.node_name(), domain)
                     .await
                     .and_then(encode)
             }
@@ -130,14 +130,14 @@ impl Agent {
         let Some(id) = self.local_id(domain) else {
             return Ok(Default::default());
         };
-        let (maps, turn) = (self.maps.clone(), self.scanning.clone().lock_owned().await);
+        let (maps, guard) = (self.maps.clone(), self.scanning.clone().lock_owned().await);
         let scan = blocking(move || {
             let all = if filter.dropped {
                 maps.drops(Some(id))
             } else {
                 maps.connections(Some(id))
             };
-            drop(turn);
+            drop(guard);
             all.map(|all| select(all, &filter))
         });
         let (seen, more) = scan.await?.map_err(internal)?;
@@ -157,13 +157,15 @@ impl Agent {
                     .local_id(&domain)
                     .ok_or_else(|| ApiError::refused("the domain is not programmed"))?;
                 let trace = LiveTrace::start(self.maps.clone(), id, &tuples).map_err(internal)?;
-                Probe::Trace(trace.ok_or_else(|| ApiError::refused("another live trace is watching this connection"))?)
+                SessionKind::Trace(
+                    trace.ok_or_else(|| ApiError::refused("another live trace is watching this connection"))?,
+                )
             }
             Subject::Capture { endpoint, snap_length } => {
                 let port = self
                     .port(&domain, &endpoint)
                     .ok_or_else(|| ApiError::refused(format!("{endpoint} has no interface")))?;
-                Probe::Capture(
+                SessionKind::Capture(
                     Capture::open(port.ifindex, snap_length).map_err(internal)?,
                     endpoint,
                     port,
@@ -175,7 +177,7 @@ impl Agent {
             Session {
                 domain,
                 polled: Instant::now(),
-                probe,
+                kind: probe,
             },
         );
         self.update_flags(&sessions).await
@@ -187,13 +189,13 @@ impl Agent {
             .get_mut(&id)
             .ok_or_else(|| ApiError::refused("the daemon has restarted, or the client was too slow"))?;
         session.polled = Instant::now();
-        match &mut session.probe {
-            Probe::Trace(trace) => {
+        match &mut session.kind {
+            SessionKind::Trace(trace) => {
                 let mut results = trace.results().map_err(internal)?;
                 results.truncate(RECORDS_MAX);
                 encode(self.records(&session.domain, results))
             }
-            Probe::Capture(capture, endpoint, port) => {
+            SessionKind::Capture(capture, endpoint, port) => {
                 let (mut frames, mut size) = (Vec::new(), 0);
                 while size < CHUNK
                     && let Some(frame) = capture.receive()
@@ -213,7 +215,7 @@ impl Agent {
     async fn update_flags(&self, sessions: &Sessions) -> Result<(), ApiError> {
         let traces = sessions
             .values()
-            .filter(|it| matches!(it.probe, Probe::Trace(_)))
+            .filter(|it| matches!(it.kind, SessionKind::Trace(_)))
             .count();
         let captures = sessions.len() - traces;
         Ok(self

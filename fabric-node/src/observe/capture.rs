@@ -23,16 +23,16 @@ use super::remote::SessionGuard;
 use super::{bounded, internal, tracer};
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::CaptureRequest;
-use crate::display::missing;
+use crate::display::object_not_found;
 use crate::wallclock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The size of a pcapng packet block without its data, in bytes.
-const BLOCK: u64 = 32;
+const BLOCK_OVERHEAD: u64 = 32;
 /// Bytes reserved for the file's headers and statistics.
 const FRAMING: u64 = 512;
 
-struct Running {
+struct RunningCapture {
     session: SessionGuard,
     host: NodeId,
     file: PcapNgWriter<Vec<u8>>,
@@ -59,12 +59,12 @@ pub(crate) async fn start(
         .endpoint
         .parse::<Label>()
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let seen = tracer(&agent.node.sight, domain)
+    let seen = tracer(&agent.node.views, domain)
         .await?
         .view
         .endpoints
         .remove(&endpoint)
-        .ok_or_else(|| missing(Kind::Endpoint, domain, &endpoint))?;
+        .ok_or_else(|| object_not_found(Kind::Endpoint, domain, &endpoint))?;
     let (host, _) = seen
         .attachment
         .ok_or_else(|| ApiError::refused(format!("{domain}/{endpoint} is not attached")))?;
@@ -88,11 +88,11 @@ pub(crate) async fn start(
         )
         .await;
     started
-        .unwrap_or_else(|| Err(silent(agent, host)))
+        .unwrap_or_else(|| Err(no_response(agent, host)))
         .map_err(ApiError::try_again)?;
 
     let deadline = Instant::now() + Duration::from_secs(seconds);
-    let running = Running {
+    let running = RunningCapture {
         session,
         host,
         file,
@@ -109,21 +109,22 @@ pub(crate) async fn start(
     Ok(stream::iter([header]).chain(blocks).boxed())
 }
 
-impl Running {
+impl RunningCapture {
     /// Writes the buffered packets, and returns whether the capture continues.
     async fn poll(&mut self) -> PcapResult<bool> {
         let (agent, is_last) = (&self.session.agent, Instant::now() >= self.deadline);
         let (frames, missed) = match agent.call::<Frames>(self.host, &Call::Poll(self.session.id)).await {
             Some(Ok(answer)) => answer,
             Some(Err(refusal)) => return self.finish(Some(refusal)),
-            None => return self.finish(Some(silent(agent, self.host))),
+            None => return self.finish(Some(no_response(agent, self.host))),
         };
         self.missed += u64::from(missed);
         if frames.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
         for frame in frames {
-            if self.packets_left == 0 || self.bytes_left < BLOCK + frame.data.len().next_multiple_of(4) as u64 {
+            if self.packets_left == 0 || self.bytes_left < BLOCK_OVERHEAD + frame.data.len().next_multiple_of(4) as u64
+            {
                 return self.finish(None);
             }
             let block = EnhancedPacketBlock {
@@ -165,6 +166,6 @@ impl Running {
     }
 }
 
-fn silent(agent: &Agent, host: NodeId) -> String {
+fn no_response(agent: &Agent, host: NodeId) -> String {
     format!("{} does not answer", agent.name(host))
 }

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::Agent;
 use super::record::{Names, Record};
 use crate::api::types::observe::Flow;
-use crate::metrics::Work;
+use crate::metrics::WorkMetrics;
 use crate::wallclock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,7 +40,7 @@ pub(crate) struct FlowLog {
     agent: Arc<Agent>,
     path: PathBuf,
     max_size: u64,
-    metrics: Work,
+    metrics: WorkMetrics,
     /// For each domain: its names by address, the digest of the records that they came from, and the earliest time to
     /// refresh them.
     names: HashMap<Label, (Names, Digest, Instant)>,
@@ -54,7 +54,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 }
 
 impl FlowLog {
-    pub(crate) fn new(agent: Arc<Agent>, path: PathBuf, max_size: u64, metrics: Work) -> Self {
+    pub(crate) fn new(agent: Arc<Agent>, path: PathBuf, max_size: u64, metrics: WorkMetrics) -> Self {
         Self {
             agent,
             path,
@@ -133,7 +133,7 @@ impl FlowLog {
     }
 
     fn lines(&mut self, batch: Vec<(&'static str, Observed)>) -> Vec<Line> {
-        let (mut domains, host) = (HashMap::<_, Vec<_>>::new(), self.agent.node.sight.name());
+        let (mut domains, host) = (HashMap::<_, Vec<_>>::new(), self.agent.node.views.node_name());
         let directory = self.agent.node.reconcile.directory.read();
         let by_id: HashMap<_, _> = directory.ids.iter().map(|it| (it.1.domain, it)).collect();
         for (event, seen) in batch {
@@ -163,13 +163,13 @@ impl FlowLog {
     /// A domain's cached names. Refreshes are throttled to a tenth of the time, since a large domain may change
     /// constantly.
     fn names(&mut self, domain: &Label) -> &Names {
-        let (sight, begun) = (&self.agent.node.sight, Instant::now());
+        let (view_reader, begun) = (&self.agent.node.views, Instant::now());
         if self
             .names
             .get(domain)
-            .is_none_or(|(_, root, next)| *next <= begun && *root != sight.root(&Scope::Domain(domain.clone())))
+            .is_none_or(|(_, root, next)| *next <= begun && *root != view_reader.root(&Scope::Domain(domain.clone())))
         {
-            let seen = sight.read(domain);
+            let seen = view_reader.read(domain);
             let names = seen.view.as_ref().map(trace::names).unwrap_or_default();
             self.names
                 .insert(domain.clone(), (names, seen.root, begun + 10 * begun.elapsed()));

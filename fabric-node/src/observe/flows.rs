@@ -13,14 +13,14 @@ use super::record::{self, Filter, RECORDS_MAX, Record};
 use super::{blocking, bounded, tracer};
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Flows, FlowsQuery};
-use crate::display::called;
+use crate::display::node_names;
 
 pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
     let limit = bounded("the limit", query.limit.unwrap_or(1000), 1..=RECORDS_MAX)?;
-    let tracer = tracer(&agent.node.sight, domain).await?;
+    let tracer = tracer(&agent.node.views, domain).await?;
     let (mut hosts, mut result) = (tracer.view.involved_hosts(), Flows::default());
     if let Some(name) = &query.host {
-        let names = agent.node.sight.names();
+        let names = agent.node.views.node_names();
         hosts.retain(|it| names.get(it).is_some_and(|it| it.as_str() == name));
         if hosts.is_empty() {
             return Err(ApiError::not_found(format!(
@@ -57,7 +57,7 @@ pub(super) async fn collect(
     let answers = agent
         .call_all::<(Vec<Record>, bool)>(hosts, &Call::Flows(domain.clone(), filter), &mut result.coverage)
         .await;
-    let (mut merged, names) = (BTreeMap::new(), agent.node.sight.names());
+    let (mut merged, names) = (BTreeMap::new(), agent.node.views.node_names());
     for (host, (records, more)) in answers {
         result.more |= more;
         for record in records {
@@ -73,7 +73,7 @@ pub(super) async fn collect(
             all.counts = [0, 1].map(|side| all.counts[side].max(seen.counts[side]));
             all.original_destination = all.original_destination.or(seen.original_destination);
             all.translated_source = all.translated_source.or(seen.translated_source);
-            hosts.extend(called(&[host], &names));
+            hosts.extend(node_names(&[host], &names));
             hosts.sort();
         }
     }

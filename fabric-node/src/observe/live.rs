@@ -18,7 +18,7 @@ use super::record::Record;
 use super::remote::SessionGuard;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::Coverage;
-use crate::display::called;
+use crate::display::node_names;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A packet that takes longer than this to reach the next host counts as lost.
@@ -26,7 +26,7 @@ const IN_FLIGHT: Duration = Duration::from_millis(250);
 const CONNECTIONS_MAX: usize = 5;
 
 /// The packets that the hosts observed.
-pub(super) struct Sightings {
+pub(super) struct Observations {
     /// The first packets, by the host at which they entered.
     first: BTreeMap<NodeId, Vec<Record>>,
     all: BTreeMap<NodeId, Vec<Record>>,
@@ -39,7 +39,7 @@ pub(super) async fn watch(
     hosts: BTreeSet<NodeId>,
     timeout: Duration,
     coverage: &mut Coverage,
-) -> Result<Sightings, ApiError> {
+) -> Result<Observations, ApiError> {
     let session = SessionGuard::new(agent, hosts.clone());
     let tuples = expected.iter().flat_map(|it| &it.tuples).copied().collect();
     let (start, poll) = (
@@ -71,10 +71,10 @@ pub(super) async fn watch(
     agent
         .call_all::<()>(&all.keys().copied().collect(), &Call::Stop(session.id), coverage)
         .await;
-    Ok(Sightings { first, all })
+    Ok(Observations { first, all })
 }
 
-impl Sightings {
+impl Observations {
     /// Builds a path for each of the first few connections.
     pub(super) fn paths(
         &self,
@@ -92,7 +92,7 @@ impl Sightings {
             .into_iter()
             .filter(|(_, it, _)| it.ip() == tuple.source.ip() && sources.insert(*it));
         let paths = own.take(CONNECTIONS_MAX).map(|(_, source, host)| {
-            let mut journey = Journey {
+            let mut journey = PathBuilder {
                 source: source.ip(),
                 path: Path::new(Tuple { source, ..tuple }, None),
                 tracer,
@@ -120,7 +120,7 @@ impl Sightings {
     }
 }
 
-struct Journey<'a> {
+struct PathBuilder<'a> {
     path: Path,
     source: IpAddr,
     tracer: &'a Tracer,
@@ -128,8 +128,8 @@ struct Journey<'a> {
     names: &'a BTreeMap<NodeId, Label>,
 }
 
-impl Journey<'_> {
-    fn follow(&mut self, sightings: &Sightings, mut host: NodeId) {
+impl PathBuilder<'_> {
+    fn follow(&mut self, sightings: &Observations, mut host: NodeId) {
         let mut visited = BTreeSet::new();
         while visited.insert((host, self.path.tuple.source))
             && let Some(record) = sightings.furthest(host, self.path.tuple.source)
@@ -140,8 +140,8 @@ impl Journey<'_> {
             host = next;
         }
         let (last, next) = (
-            called(self.path.hosts.last().copied().as_slice(), self.names).concat(),
-            called(&[host], self.names).concat(),
+            node_names(self.path.hosts.last().copied().as_slice(), self.names).concat(),
+            node_names(&[host], self.names).concat(),
         );
         match sightings.all.contains_key(&host) {
             true => self.end("lost", format!("last seen leaving {last}; it never arrived at {next}")),
@@ -231,7 +231,7 @@ impl Journey<'_> {
                     .map_or(host, |it| *it.0);
                 (
                     Stage::Tunnel,
-                    format!("sent to {}", called(&[next], self.names).concat()),
+                    format!("sent to {}", node_names(&[next], self.names).concat()),
                     Some(next),
                 )
             }

@@ -20,17 +20,17 @@ use overlay::model::trace::Tracer;
 
 pub(crate) use self::agent::Agent;
 use crate::api::types::error::ApiError;
-use crate::display::no_domain;
-use crate::reconcile::views::Sight;
+use crate::display::domain_not_found;
+use crate::reconcile::views::ViewReader;
 
-async fn tracer(sight: &Sight, domain: &Label) -> Result<Tracer, ApiError> {
-    let (sight, domain) = (sight.clone(), domain.clone());
+async fn tracer(view_reader: &ViewReader, domain: &Label) -> Result<Tracer, ApiError> {
+    let (view_reader, domain) = (view_reader.clone(), domain.clone());
     blocking(move || {
-        sight
+        view_reader
             .read(&domain)
             .view
             .map(Tracer::new)
-            .ok_or_else(|| no_domain(&domain))
+            .ok_or_else(|| domain_not_found(&domain))
     })
     .await?
 }

@@ -12,10 +12,10 @@ use super::agent::{Agent, Call};
 use crate::api::types::Peer;
 use crate::api::types::edge::Report;
 use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
-use crate::display::called;
+use crate::display::node_names;
 use crate::rpc;
 
-const CALL_MAX: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The response to [`Call::Health`].
 pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);
@@ -26,7 +26,7 @@ impl Agent {
         let (call, membership) = (rpc::encode(call).ok()?, &self.node.membership);
         let answer = match host == membership.id() {
             true => self.answer(&call).await.ok()?,
-            false => rpc::observe(membership, host, call, CALL_MAX).await.ok()?,
+            false => rpc::observe(membership, host, call, CALL_TIMEOUT).await.ok()?,
         };
         let answer: Result<T, String> = rpc::decode(&answer).ok()?;
         Some(answer.map_err(|error| format!("{}: {error}", self.name(host))))
@@ -55,11 +55,11 @@ impl Agent {
     }
 
     pub(super) fn name(&self, host: NodeId) -> String {
-        called(&[host], &self.node.sight.names()).concat()
+        node_names(&[host], &self.node.views.node_names()).concat()
     }
 
     pub(crate) async fn path_matrix(&self) -> PathMatrix {
-        let (names, mut coverage) = (self.node.sight.names(), Coverage::default());
+        let (names, mut coverage) = (self.node.views.node_names(), Coverage::default());
         let rows = self
             .call_all::<HostHealth>(&names.keys().copied().collect(), &Call::Health, &mut coverage)
             .await;

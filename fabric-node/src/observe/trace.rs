@@ -18,7 +18,7 @@ use super::{blocking, bounded, live, tracer};
 use crate::api::types::Path as PathState;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Coverage, Trace, TracePath, TraceQuery, TraceStep};
-use crate::display::called;
+use crate::display::node_names;
 
 const PATHS_MAX: usize = 16;
 
@@ -28,14 +28,14 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
         query.timeout_s.unwrap_or(10),
         1..=45,
     )?);
-    let mut tracer = tracer(&agent.node.sight, domain).await?;
+    let mut tracer = tracer(&agent.node.views, domain).await?;
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
     // No backend health is set yet, so these paths cover all backends.
     let possible = tracer.paths(tuple, None);
     let health = agent
         .call_all(&hosts(&tracer, &possible), &Call::Health, &mut coverage)
         .await;
-    let names = agent.node.sight.names();
+    let names = agent.node.views.node_names();
     add_health(agent, &mut tracer, &possible, &health);
     let mut paths = tracer.paths(tuple, None);
     let problems = chain_problems(agent, &tracer, &mut paths).await;
@@ -102,7 +102,7 @@ fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
             ));
         }
     };
-    let (source, destination) = ends(tracer, query, query.ipv6 || protocol == ICMPV6)?;
+    let (source, destination) = choose_addresses(tracer, query, query.ipv6 || protocol == ICMPV6)?;
     let protocol = if protocol == ICMP && source.is_ipv6() {
         ICMPV6
     } else {
@@ -116,7 +116,7 @@ fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
 }
 
 /// Chooses the source and destination address. Prefers a pair on the same side of the gateway, and then IPv4.
-fn ends(tracer: &Tracer, query: &TraceQuery, ipv6: bool) -> Result<(IpAddr, IpAddr), ApiError> {
+fn choose_addresses(tracer: &Tracer, query: &TraceQuery, ipv6: bool) -> Result<(IpAddr, IpAddr), ApiError> {
     let (from, mut to) = (
         record::addresses(tracer, &query.source)?,
         record::addresses(tracer, &query.destination)?,
@@ -167,7 +167,7 @@ fn hosts(tracer: &Tracer, paths: &[Path]) -> BTreeSet<NodeId> {
 
 /// Sets the active gateway nodes and the backend health in the tracer.
 fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTreeMap<NodeId, HostHealth>) {
-    let (names, domain) = (agent.node.sight.names(), &tracer.view.domain);
+    let (names, domain) = (agent.node.views.node_names(), &tracer.view.domain);
     let id = |name: &String| names.iter().find(|it| it.1.as_str() == name).map(|it| *it.0);
     for report in health.values().flat_map(|it| &it.1).filter(|it| it.domain == *domain) {
         let active = tracer.active.entry(report.gateway.clone()).or_default();
@@ -248,7 +248,7 @@ fn annotate(path: Path, blame: &Blame, names: &BTreeMap<NodeId, Label>) -> Trace
         let rule = step.decision.map(Into::into);
         let decides = rule.is_some() || step.stage == Stage::Verdict && path.reason.is_some();
         TraceStep {
-            host: called(step.host.as_slice(), names).pop(),
+            host: node_names(step.host.as_slice(), names).pop(),
             stage: step.stage,
             change: step
                 .object

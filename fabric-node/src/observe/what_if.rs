@@ -17,13 +17,13 @@ use crate::wallclock;
 const IDLE: Duration = Duration::from_secs(10);
 
 /// Adds to `result` the open connections that `writes` would break. The domain must exist.
-pub(crate) async fn cut(
+pub(crate) async fn add_broken_connections(
     agent: &Agent,
     domain: &Label,
     writes: BTreeMap<Key, Option<Body>>,
     result: &mut Flows,
 ) -> Result<(), ApiError> {
-    let (before, sight) = (tracer(&agent.node.sight, domain).await?, agent.node.sight.clone());
+    let (before, view_reader) = (tracer(&agent.node.views, domain).await?, agent.node.views.clone());
     let mut open = flows::collect(
         agent,
         domain,
@@ -45,9 +45,9 @@ pub(crate) async fn cut(
         return Ok(());
     }
     let cut = blocking(move || {
-        let after = Tracer::new(sight.preview(&before.view.domain, &writes)?);
+        let after = Tracer::new(view_reader.preview(&before.view.domain, &writes)?);
         Some(Vec::from_iter(open.into_iter().filter_map(|(record, hosts)| {
-            let path = breaking(&record, &before, &after)?;
+            let path = broken_path(&record, &before, &after)?;
             let mut flow = record.into_flow(&before.view.domain, &before.names, hosts);
             flow.reason = Some(path.reason.unwrap_or("translation_changed").into());
             flow.rules = record::rules(&path)
@@ -63,7 +63,7 @@ pub(crate) async fn cut(
 }
 
 /// The connection's new path, if it works before the change and not after it.
-fn breaking(record: &Record, before: &Tracer, after: &Tracer) -> Option<Path> {
+fn broken_path(record: &Record, before: &Tracer, after: &Tracer) -> Option<Path> {
     let old = record.paths(before).into_iter().find(|it| it.reason.is_none())?.tuple;
     // A connection keeps its SNAT address while the gateway has it.
     let keeps_source = record.seen.translated_source.is_some_and(|source| {

@@ -13,10 +13,10 @@ use etherparse::PacketBuilder;
 use overlay::name::{DomainName, Mac, Vni};
 
 use super::directory::Directory;
-use super::incremental::Order;
+use super::incremental::Update;
 
 /// Per domain. Addresses are remembered after their endpoint is deleted, so churn in a huge subnet needs a bound.
-const REMEMBERED_MAX: usize = 1 << 18;
+const KNOWN_MAX: usize = 1 << 18;
 
 /// RFC 4861 section 6.1.
 const ND_HOP_LIMIT: u8 = 255;
@@ -38,11 +38,11 @@ impl Announcer {
     }
 
     /// Announces the addresses whose MAC address the applied update changed.
-    pub(super) fn applied(&mut self, domain: &DomainName, order: &Order, directory: &Directory) {
+    pub(super) fn announce_changes(&mut self, domain: &DomainName, order: &Update, directory: &Directory) {
         let (forwarding, changed) = match order {
-            Order::Remove => return drop(self.known.remove(domain)),
-            Order::Whole(forwarding) => (forwarding, None),
-            Order::Change(change) => (&change.forwarding, Some(&change.stations)),
+            Update::Remove => return drop(self.known.remove(domain)),
+            Update::Replace(forwarding) => (forwarding, None),
+            Update::Change(change) => (&change.forwarding, Some(&change.stations)),
         };
         let changed = changed
             .into_iter()
@@ -65,7 +65,7 @@ impl Announcer {
             )
         });
         let known = self.known.entry(domain.clone()).or_default();
-        if known.len() > REMEMBERED_MAX {
+        if known.len() > KNOWN_MAX {
             known.clear();
         }
         for ((vni, mac), address, is_router) in stations.chain(routers.flatten()) {

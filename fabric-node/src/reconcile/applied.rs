@@ -11,7 +11,7 @@ use overlay::name::{DomainName, EndpointName};
 
 /// The applied state of one domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct InForce {
+pub(crate) struct AppliedDomain {
     /// The reconcile pass that produced this state. A pass gets its number before it reads the replica.
     pub(crate) pass: u64,
     /// Digest of the domain's records as that pass read them.
@@ -24,14 +24,14 @@ pub(crate) struct InForce {
 
 /// The applied state of all domains, and the reconciler's current errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Force {
-    pub(crate) domains: BTreeMap<DomainName, InForce>,
+pub(crate) struct AppliedState {
+    pub(crate) domains: BTreeMap<DomainName, AppliedDomain>,
     /// The error of each domain whose last pass failed.
     pub(crate) failures: BTreeMap<DomainName, String>,
     /// The error from publishing this host's VTEP.
-    pub(crate) vtep: Option<String>,
+    pub(crate) vtep_error: Option<String>,
     /// The error from the cutover of a hitless upgrade. The previous build's tables stay active meanwhile.
-    pub(crate) take_over: Option<String>,
+    pub(crate) cutover_error: Option<String>,
     /// Domains that existed at startup and have not been applied yet.
     pub(crate) unapplied: BTreeSet<DomainName>,
     /// Whether every domain that existed at startup has been attempted once.
@@ -44,15 +44,15 @@ pub(crate) struct Target {
     /// Digest of the domain's records in that state.
     pub(crate) root: Digest,
     /// The number of passes that had started by then. Any later pass reads that state or a newer one.
-    pub(crate) begun: u64,
+    pub(crate) passes_started: u64,
 }
 
-impl Force {
+impl AppliedState {
     /// Whether the target state, or one read later, has been applied.
     pub(crate) fn reached(&self, domain: &DomainName, target: Target) -> bool {
-        self.domains
-            .get(domain)
-            .is_some_and(|force| force.root == target.root || force.pass > target.begun)
+        self.domains.get(domain).is_some_and(|applied_domain| {
+            applied_domain.root == target.root || applied_domain.pass > target.passes_started
+        })
     }
 
     /// An endpoint's port, once its domain has reached the target.
@@ -68,15 +68,15 @@ impl Force {
 mod tests {
     use super::*;
 
-    fn force(pass: u64, root: u8) -> Force {
-        let in_force = InForce {
+    fn applied_state(pass: u64, root: u8) -> AppliedState {
+        let applied_domain = AppliedDomain {
             pass,
             root: Digest([root; 32]),
-            ..InForce::default()
+            ..AppliedDomain::default()
         };
-        Force {
-            domains: [("red".parse().expect("a label"), in_force)].into(),
-            ..Force::default()
+        AppliedState {
+            domains: [("red".parse().expect("a label"), applied_domain)].into(),
+            ..AppliedState::default()
         }
     }
 
@@ -85,13 +85,19 @@ mod tests {
         let red = "red".parse().expect("a label");
         let target = Target {
             root: Digest([7; 32]),
-            begun: 4,
+            passes_started: 4,
         };
-        assert!(force(1, 7).reached(&red, target), "the same state, read earlier");
-        assert!(force(5, 9).reached(&red, target), "another state, read later");
-        assert!(!force(4, 9).reached(&red, target), "another state, maybe read earlier");
         assert!(
-            !force(5, 7).reached(&"blue".parse().expect("a label"), target),
+            applied_state(1, 7).reached(&red, target),
+            "the same state, read earlier"
+        );
+        assert!(applied_state(5, 9).reached(&red, target), "another state, read later");
+        assert!(
+            !applied_state(4, 9).reached(&red, target),
+            "another state, maybe read earlier"
+        );
+        assert!(
+            !applied_state(5, 7).reached(&"blue".parse().expect("a label"), target),
             "another domain"
         );
     }

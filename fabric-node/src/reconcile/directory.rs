@@ -13,7 +13,7 @@ use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Service
 use overlay::name::{DomainName, EndpointName, NetworkName};
 use overlay::object::services::Record;
 
-use super::incremental::Order;
+use super::incremental::Update;
 use super::local_ids::LocalIds;
 use crate::api::types::edge::EndpointPorts;
 
@@ -110,18 +110,18 @@ impl Directory {
     }
 
     /// Records what the datapath has applied. `id` finds an endpoint's programmed port.
-    pub(crate) fn update(&self, name: &DomainName, order: &Order, id: impl Fn(&EndpointName) -> Option<PortId>) {
+    pub(crate) fn update(&self, name: &DomainName, order: &Update, id: impl Fn(&EndpointName) -> Option<PortId>) {
         let whole = match order {
-            Order::Whole(forwarding) => Some(Domain::new(forwarding)),
-            Order::Change(_) | Order::Remove => None,
+            Update::Replace(forwarding) => Some(Domain::new(forwarding)),
+            Update::Change(_) | Update::Remove => None,
         };
         let mut content = self.write();
         content.workloads.retain(|_, workload| workload.domain != *name);
         let mut domain = whole.or(content.domains.remove(name)).unwrap_or_default();
         let forwarding = match order {
-            Order::Remove => return,
-            Order::Whole(forwarding) => forwarding,
-            Order::Change(change) => {
+            Update::Remove => return,
+            Update::Replace(forwarding) => forwarding,
+            Update::Change(change) => {
                 change.endpoints.iter().for_each(|endpoint| domain.remove(endpoint));
                 domain.add(
                     &change.forwarding,
@@ -283,7 +283,7 @@ impl Network {
     }
 
     /// The service address in the subnet of an on-link address.
-    pub(crate) fn server(&self, address: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn service_address(&self, address: IpAddr) -> Option<IpAddr> {
         self.services
             .subnets
             .iter()
@@ -292,7 +292,7 @@ impl Network {
     }
 
     /// The search domain to offer.
-    pub(crate) fn search(&self) -> Option<&str> {
+    pub(crate) fn search_domain(&self) -> Option<&str> {
         self.services.dns.as_ref().map(|_| self.zone.as_str())
     }
 }
@@ -305,7 +305,9 @@ impl Workload {
             return dhcp.dns_servers.to_vec();
         }
         let addresses = self.port.addresses.keys().filter(|_| services.dns.is_some());
-        let mut own: Vec<IpAddr> = addresses.filter_map(|address| self.network.server(*address)).collect();
+        let mut own: Vec<IpAddr> = addresses
+            .filter_map(|address| self.network.service_address(*address))
+            .collect();
         own.dedup_by_key(|address| address.is_ipv4());
         own
     }

@@ -14,19 +14,19 @@ use membership::service::{Liveness, Membership};
 use overlay::fact::Binding;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::applied::Force;
+use super::applied::AppliedState;
 use super::directory::Directory;
 use super::health::Unreachable;
 use super::paths::Paths;
 use crate::api::types::error::ApiError;
 
 /// Timeout of a query. The reconciler may be in the middle of applying a domain.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LIVENESS_POLL: Duration = Duration::from_millis(500);
 
 /// A message to the reconciler.
-pub(super) enum Question {
+pub(super) enum Query {
     Run(Box<dyn FnOnce(&mut Datapath) + Send>),
     Status(oneshot::Sender<datapath::Status>),
     Check(Label, Label, Binding, oneshot::Sender<Result<Option<String>, String>>),
@@ -49,15 +49,15 @@ pub(crate) struct FunctionFile {
 /// A cloneable handle to the reconciler task.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
-    pub(super) questions: mpsc::Sender<Question>,
-    pub(super) force: watch::Receiver<Force>,
-    pub(super) begun: Arc<AtomicU64>,
+    pub(super) queries: mpsc::Sender<Query>,
+    pub(super) applied: watch::Receiver<AppliedState>,
+    pub(super) passes_started: Arc<AtomicU64>,
     pub(crate) directory: Directory,
 }
 
 /// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum QueryError {
     /// The reconciler's queue is full, or it did not reply in time.
     #[error("the datapath is busy")]
     Busy,
@@ -68,84 +68,84 @@ pub(crate) enum AskError {
 
 impl Handle {
     /// Subscribes to the applied state.
-    pub(crate) fn force(&self) -> watch::Receiver<Force> {
-        self.force.clone()
+    pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
+        self.applied.clone()
     }
 
     /// The number of reconcile passes started so far.
-    pub(crate) fn begun(&self) -> u64 {
-        self.begun.load(Ordering::SeqCst)
+    pub(crate) fn passes_started(&self) -> u64 {
+        self.passes_started.load(Ordering::SeqCst)
     }
 
     /// Runs a closure in the reconciler task, between two of its jobs.
     pub(crate) async fn with_datapath<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut Datapath) -> Result<T, datapath::Error> + Send + 'static,
-    ) -> Result<T, AskError> {
-        let answer = self.ask(|to| Question::Run(Box::new(|datapath| drop(to.send(run(datapath))))));
-        answer.await?.map_err(|error| AskError::Datapath(error.to_string()))
+    ) -> Result<T, QueryError> {
+        let answer = self.query(|to| Query::Run(Box::new(|datapath| drop(to.send(run(datapath))))));
+        answer.await?.map_err(|error| QueryError::Datapath(error.to_string()))
     }
 
     /// The drop counters.
-    pub(crate) async fn drops(&self) -> Result<Vec<datapath::DropCount>, AskError> {
+    pub(crate) async fn drops(&self) -> Result<Vec<datapath::DropCount>, QueryError> {
         self.with_datapath(|datapath| datapath.drops()).await
     }
 
     /// The counters of audit rules.
-    pub(crate) async fn audits(&self) -> Result<Vec<datapath::AuditCount>, AskError> {
+    pub(crate) async fn audits(&self) -> Result<Vec<datapath::AuditCount>, QueryError> {
         self.with_datapath(|datapath| datapath.audits()).await
     }
 
     /// The status of the datapath. A reply also shows that the reconciler is alive.
-    pub(crate) async fn status(&self) -> Result<datapath::Status, AskError> {
-        self.ask(Question::Status).await
+    pub(crate) async fn status(&self) -> Result<datapath::Status, QueryError> {
+        self.query(Query::Status).await
     }
 
     /// Checks whether an endpoint could be attached with this binding, and returns the reason if not.
-    pub(crate) async fn check(
+    pub(crate) async fn check_binding(
         &self,
         domain: &Label,
         endpoint: &Label,
         binding: &Binding,
-    ) -> Result<Option<String>, AskError> {
+    ) -> Result<Option<String>, QueryError> {
         let (domain, endpoint, binding) = (domain.clone(), endpoint.clone(), binding.clone());
-        self.ask(|answer| Question::Check(domain, endpoint, binding, answer))
+        self.query(|answer| Query::Check(domain, endpoint, binding, answer))
             .await?
-            .map_err(AskError::Datapath)
+            .map_err(QueryError::Datapath)
     }
 
     /// The functions loaded on this host.
-    pub(crate) async fn functions(&self) -> Result<Result<Vec<LoadedFunction>, FunctionError>, AskError> {
-        self.ask(Question::Functions).await
+    pub(crate) async fn functions(&self) -> Result<Result<Vec<LoadedFunction>, FunctionError>, QueryError> {
+        self.query(Query::Functions).await
     }
 
     pub(crate) async fn load_function(
         &self,
         file: FunctionFile,
-    ) -> Result<Result<LoadedFunction, FunctionError>, AskError> {
-        self.ask(|answer| Question::LoadFunction(file, answer)).await
+    ) -> Result<Result<LoadedFunction, FunctionError>, QueryError> {
+        self.query(|answer| Query::LoadFunction(file, answer)).await
     }
 
     pub(crate) async fn remove_function(
         &self,
         domain: Label,
         name: Label,
-    ) -> Result<Result<(), FunctionError>, AskError> {
-        self.ask(|answer| Question::RemoveFunction(domain, name, answer)).await
+    ) -> Result<Result<(), FunctionError>, QueryError> {
+        self.query(|answer| Query::RemoveFunction(domain, name, answer)).await
     }
 
-    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, AskError> {
+    async fn query<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Query) -> Result<T, QueryError> {
         let (sender, answer) = oneshot::channel();
-        self.questions.try_send(question(sender)).map_err(|_| AskError::Busy)?;
-        match tokio::time::timeout(ANSWER_MAX, answer).await {
+        self.queries.try_send(question(sender)).map_err(|_| QueryError::Busy)?;
+        match tokio::time::timeout(QUERY_TIMEOUT, answer).await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) | Err(_) => Err(AskError::Busy),
+            Ok(Err(_)) | Err(_) => Err(QueryError::Busy),
         }
     }
 
     /// Notifies the reconciler whenever the set of unreachable hosts changes.
-    pub(crate) async fn follow_paths(self, mut paths: Paths, membership: Membership) {
-        let mut told = Unreachable::default();
+    pub(crate) async fn watch_paths(self, mut paths: Paths, membership: Membership) {
+        let mut last_sent = Unreachable::default();
         // Poll as well: gossip may declare a host dead at any time after its path went down.
         while !matches!(tokio::time::timeout(LIVENESS_POLL, paths.changed()).await, Ok(Err(_))) {
             let is_down = |(host, path): (&NodeId, &PathState)| (path.verdict == PathVerdict::Down).then_some(*host);
@@ -160,18 +160,18 @@ impl Handle {
                     .filter(|it| it.liveness == Liveness::Dead);
                 now.lost = dead.map(|it| it.id).filter(|it| now.down.contains(it)).collect();
             }
-            if now != told && self.questions.send(Question::Unreachable(now.clone())).await.is_ok() {
-                told = now;
+            if now != last_sent && self.queries.send(Query::Unreachable(now.clone())).await.is_ok() {
+                last_sent = now;
             }
         }
     }
 }
 
-impl From<AskError> for ApiError {
-    fn from(error: AskError) -> Self {
+impl From<QueryError> for ApiError {
+    fn from(error: QueryError) -> Self {
         match error {
-            AskError::Busy => Self::try_again(error.to_string()),
-            AskError::Datapath(_) => Self::internal(error.to_string()),
+            QueryError::Busy => Self::try_again(error.to_string()),
+            QueryError::Datapath(_) => Self::internal(error.to_string()),
         }
     }
 }

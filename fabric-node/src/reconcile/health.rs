@@ -8,7 +8,7 @@ use overlay::forwarding::backends::Health;
 use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 
-use super::incremental::Order;
+use super::incremental::Update;
 use super::{Reconciler, is_waiting};
 
 /// The hosts that this one cannot reach.
@@ -22,8 +22,8 @@ pub(crate) struct Unreachable {
 
 impl Reconciler {
     /// Adds the current backend health to compiled forwarding state.
-    pub(super) fn add_health(&self, order: &mut Order) {
-        if let Order::Whole(forwarding) | Order::Change(Change { forwarding, .. }) = order {
+    pub(super) fn add_health(&self, order: &mut Update) {
+        if let Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) = order {
             forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge);
         }
     }
@@ -31,17 +31,17 @@ impl Reconciler {
     /// Completes a pass without compiling if only health check results changed. Returns `None` if a full pass is
     /// needed.
     pub(super) fn health_pass(&mut self, domain: &DomainName, pass: u64) -> Option<()> {
-        self.force
+        self.applied
             .borrow()
             .domains
             .get(domain)
             .filter(|it| !it.ports.values().any(is_waiting))?;
         let root = self
             .membership
-            .read(|replica| self.following.skip_checks(replica, domain))?;
+            .read(|replica| self.compiler.skip_checks(replica, domain))?;
         self.program_health(domain).ok()?;
-        self.force.send_modify(|force| {
-            force
+        self.applied.send_modify(|applied| {
+            applied
                 .domains
                 .entry(domain.clone())
                 .and_modify(|it| (it.pass, it.root) = (pass, root));

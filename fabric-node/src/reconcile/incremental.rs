@@ -16,140 +16,146 @@ use overlay::forwarding::{Change, Forwarding};
 use overlay::name::DomainName;
 use overlay::view::View;
 
-use super::views::Sight;
-use super::withdraw::Outdated;
-use crate::metrics::Work;
+use super::views::ViewReader;
+use super::withdraw::OutdatedFact;
+use crate::metrics::WorkMetrics;
 
 /// Keeps each domain's compiler state between passes.
 #[derive(Debug, Default)]
-pub(crate) struct Following(BTreeMap<DomainName, Entry>);
+pub(crate) struct IncrementalCompiler(BTreeMap<DomainName, CompiledDomain>);
 
 /// The incremental compilation state of one domain.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct CompiledDomain {
     /// The cluster-wide inputs of the last full compilation.
-    pub(crate) ground: Ground,
+    pub(crate) inputs: Inputs,
     /// The replica's change counter for the domain at the last compilation.
-    pub(crate) moment: u64,
-    pub(crate) followed: IncrementalState,
+    pub(crate) revision: u64,
+    pub(crate) compiler: IncrementalState,
     /// Something other than the domain's records has changed, so the next pass must not be skipped.
     stale: bool,
 }
 
 /// Cluster-wide inputs. If they change, the domain is compiled in full.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ground {
+pub(crate) struct Inputs {
     pub(crate) cluster: Arc<Cluster>,
     /// Version of the anchor list, against which claims are verified.
-    pub(crate) anchors: u64,
+    pub(crate) anchors_version: u64,
 }
 
 /// A snapshot of a domain, ready to be compiled.
 #[derive(Debug)]
-pub(crate) struct Look {
-    pub(crate) ground: Ground,
+pub(crate) struct Snapshot {
+    pub(crate) inputs: Inputs,
     /// Digest of the domain's records.
     pub(crate) root: Digest,
-    pub(crate) moment: u64,
+    pub(crate) revision: u64,
     /// This host's facts about endpoints that are not attached here any more.
-    pub(crate) outdated: Vec<Outdated>,
+    pub(crate) outdated: Vec<OutdatedFact>,
     /// An object that this build cannot decode, and why.
     pub(crate) undecodable: Option<String>,
-    pub(crate) what: What,
+    pub(crate) to_compile: CompileScope,
 }
 
 /// How much of a domain needs compiling.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum CompileScope {
     /// The domain does not exist.
-    Nothing,
+    Absent,
     /// Only this part, incrementally.
-    Part(Box<Part>),
+    Partial(Box<Part>),
     /// The whole domain. Without holdings, those of the last pass are still valid.
-    Whole(Box<(View, Option<Holdings>)>),
+    Full(Box<(View, Option<Holdings>)>),
 }
 
 /// The desired state of a domain on this host.
 #[derive(Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct Desired {
     pub(crate) cluster: Arc<Cluster>,
     /// Digest of the records that were compiled.
     pub(crate) root: Digest,
     /// This host's facts about endpoints that are not attached here any more.
-    pub(crate) outdated: Vec<Outdated>,
+    pub(crate) outdated: Vec<OutdatedFact>,
     /// An object that this build cannot decode, and why.
     pub(crate) undecodable: Option<String>,
-    pub(crate) order: Order,
+    pub(crate) update: Update,
 }
 
 /// An update of one domain in the datapath.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum Update {
     Remove,
     /// Replaces the domain's state.
-    Whole(Forwarding),
+    Replace(Forwarding),
     /// Applies an incremental change.
     Change(Change),
 }
 
-impl Following {
+impl IncrementalCompiler {
     /// Compiles a domain's current records for the host `here`, incrementally if possible.
-    pub(crate) fn find(&mut self, sight: &Sight, domain: &DomainName, here: NodeId, work: &Work) -> Wanted {
-        let mut look = sight.look(domain, self.0.get(domain));
-        if let What::Part(part) = look.what {
+    pub(crate) fn compile(
+        &mut self,
+        view_reader: &ViewReader,
+        domain: &DomainName,
+        here: NodeId,
+        work: &WorkMetrics,
+    ) -> Desired {
+        let mut look = view_reader.snapshot(domain, self.0.get(domain));
+        if let CompileScope::Partial(part) = look.to_compile {
             let advanced = self.0.get_mut(domain).and_then(|entry| {
-                entry.moment = look.moment;
+                entry.revision = look.revision;
                 entry.stale = false;
-                work.compiled(|| entry.followed.recompile(*part))
+                work.time_compile(|| entry.compiler.recompile(*part))
             });
             if let Some(change) = advanced {
-                return Wanted {
-                    cluster: look.ground.cluster,
+                return Desired {
+                    cluster: look.inputs.cluster,
                     root: look.root,
                     outdated: look.outdated,
                     undecodable: look.undecodable,
-                    order: Order::Change(change),
+                    update: Update::Change(change),
                 };
             }
-            look = sight.look(domain, None);
+            look = view_reader.snapshot(domain, None);
         }
-        let previous = self.0.remove(domain).map(|it| it.followed.into_holdings());
-        let Look {
-            ground,
+        let previous = self.0.remove(domain).map(|it| it.compiler.into_holdings());
+        let Snapshot {
+            inputs: ground,
             root,
-            moment,
+            revision: moment,
             outdated,
             undecodable,
-            what,
+            to_compile: what,
         } = look;
         let cluster = ground.cluster.clone();
         let order = match what {
-            What::Whole(whole) => {
+            CompileScope::Full(whole) => {
                 let (view, holdings) = *whole;
                 let holdings = holdings.or(previous).unwrap_or_default();
-                let (followed, forwarding) = work.compiled(|| IncrementalState::start(&view, here, holdings));
-                let entry = Entry {
-                    ground,
-                    moment,
-                    followed,
+                let (followed, forwarding) = work.time_compile(|| IncrementalState::start(&view, here, holdings));
+                let entry = CompiledDomain {
+                    inputs: ground,
+                    revision: moment,
+                    compiler: followed,
                     stale: false,
                 };
                 self.0.insert(domain.clone(), entry);
-                Order::Whole(forwarding)
+                Update::Replace(forwarding)
             }
-            What::Part(_) | What::Nothing => Order::Remove,
+            CompileScope::Partial(_) | CompileScope::Absent => Update::Remove,
         };
-        Wanted {
+        Desired {
             cluster,
             root,
             outdated,
             undecodable,
-            order,
+            update: order,
         }
     }
 
     /// Forces a full compilation on the next pass, for when the domain's state in the datapath is unknown.
-    pub(crate) fn forget(&mut self, domain: &DomainName) {
+    pub(crate) fn reset(&mut self, domain: &DomainName) {
         self.0.remove(domain);
     }
 
@@ -165,9 +171,9 @@ impl Following {
             Scope::Domain(domain.clone()),
         );
         replica
-            .changed_since(&scope, entry.moment)
+            .changed_since(&scope, entry.revision)
             .filter(|keys| !keys.is_empty() && keys.iter().all(|key| FactKind::HealthChecks.matches(key)))?;
-        entry.moment = replica.changelog_position(&scope);
+        entry.revision = replica.changelog_position(&scope);
         Some(replica.root(&scope))
     }
 }

@@ -8,7 +8,7 @@ use overlay::model::trace::Decision;
 use overlay::name::{DomainName, PolicyName};
 
 use super::directory::Directory;
-use super::incremental::Order;
+use super::incremental::Update;
 
 /// A drop sample may refer to a rule set that has been replaced.
 const SETS_KEPT: usize = 32;
@@ -22,9 +22,9 @@ pub(crate) struct LocalIds {
 
 impl LocalIds {
     /// Records the domain's local ID and rule sets after an update was applied.
-    pub(super) fn update(directory: &Directory, datapath: &Datapath, domain: &DomainName, order: &Order) {
+    pub(super) fn update(directory: &Directory, datapath: &Datapath, domain: &DomainName, order: &Update) {
         let all = &mut directory.write().ids;
-        let (Some((id, sets)), Order::Whole(forwarding) | Order::Change(Change { forwarding, .. })) =
+        let (Some((id, sets)), Update::Replace(forwarding) | Update::Change(Change { forwarding, .. })) =
             (datapath.domain_ids(domain), order)
         else {
             return drop(all.remove(domain));

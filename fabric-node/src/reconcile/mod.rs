@@ -17,20 +17,20 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use self::announce::Announcer;
-use self::applied::{Force, InForce};
+use self::applied::{AppliedDomain, AppliedState};
 use self::directory::Directory;
-use self::handle::{ANSWER_MAX, Question};
 pub(crate) use self::handle::{FunctionFile, Handle};
-use self::incremental::{Following, Order, Wanted};
-use self::initial_sync::First;
+use self::handle::{QUERY_TIMEOUT, Query};
+use self::incremental::{Desired, IncrementalCompiler, Update};
+use self::initial_sync::InitialSync;
 use self::local_ids::LocalIds;
-use self::paths::Wish;
-use self::quarantine::{Quarantine, UnderWay};
-use self::queue::{Agenda, Job};
-use self::views::Sight;
-use self::withdraw::{Outdated, Own};
+use self::paths::ProbeTargets;
+use self::quarantine::{Attempt, Quarantine};
+use self::queue::{Job, WorkQueue};
+use self::views::ViewReader;
+use self::withdraw::{LocalFacts, OutdatedFact};
 use crate::config::resolve::Addresses;
-use crate::metrics::Work;
+use crate::metrics::WorkMetrics;
 
 pub(crate) mod announce;
 pub(crate) mod applied;
@@ -51,23 +51,23 @@ pub(crate) mod vtep;
 pub(crate) mod withdraw;
 
 /// Timeout for applying one domain to the datapath.
-const APPLY_MAX: Duration = Duration::from_secs(30);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retry interval for a domain with a port whose interface or namespace is not ready.
-const WAITING_AGAIN: Duration = Duration::from_secs(2);
+const WAITING_PORT_RETRY: Duration = Duration::from_secs(2);
 /// Capacity of the query channel.
-const QUESTIONS: usize = 64;
+const QUERY_QUEUE_LEN: usize = 64;
 /// Limit on concurrent binding checks, which run in tasks of their own.
-const CHECKS: usize = 8;
+const CONCURRENT_CHECKS_MAX: usize = 8;
 const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a domain was not applied.
 #[derive(Debug, thiserror::Error)]
-enum Stopped {
+enum ApplyError {
     /// The datapath rejected an incremental change and needs the full state.
     #[error("it needs a full update")]
-    Whole,
-    #[error("the datapath took longer than {} s", APPLY_MAX.as_secs())]
-    Late,
+    NeedsFullState,
+    #[error("the datapath took longer than {} s", APPLY_TIMEOUT.as_secs())]
+    Timeout,
     /// Applying the domain would treat this object as deleted.
     #[error("cannot decode {0}: the installed state is kept until the node is upgraded or the object is applied again")]
     Undecodable(String),
@@ -76,12 +76,12 @@ enum Stopped {
 }
 
 /// The state of a domain's ports after an update.
-type Done = Result<BTreeMap<EndpointName, PortState>, Stopped>;
+type ApplyResult = Result<BTreeMap<EndpointName, PortState>, ApplyError>;
 
-impl From<datapath::Error> for Stopped {
+impl From<datapath::Error> for ApplyError {
     fn from(error: datapath::Error) -> Self {
         match error {
-            datapath::Error::Whole(_) => Self::Whole,
+            datapath::Error::Whole(_) => Self::NeedsFullState,
             other => Self::Datapath(other),
         }
     }
@@ -90,19 +90,19 @@ impl From<datapath::Error> for Stopped {
 /// The task that keeps the datapath in sync with the replica.
 pub(crate) struct Reconciler {
     membership: Membership,
-    sight: Sight,
+    views: ViewReader,
     datapath: Datapath,
-    paths: Wish,
+    paths: ProbeTargets,
     addresses: Addresses,
     port: u16,
-    agenda: Agenda,
-    first: First,
+    queue: WorkQueue,
+    initial_sync: InitialSync,
     cluster: Arc<Cluster>,
-    following: Following,
-    questions: mpsc::Receiver<Question>,
-    force: watch::Sender<Force>,
-    begun: Arc<AtomicU64>,
-    work: Work,
+    compiler: IncrementalCompiler,
+    queries: mpsc::Receiver<Query>,
+    applied: watch::Sender<AppliedState>,
+    passes_started: Arc<AtomicU64>,
+    metrics: WorkMetrics,
     checks: Arc<Semaphore>,
     quarantine: Quarantine,
     directory: Directory,
@@ -114,40 +114,40 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     /// Creates the task for an open datapath. [`Self::run`] drives it.
     pub(crate) fn new(
-        sight: Sight,
+        sight: ViewReader,
         membership: Membership,
-        (datapath, paths, announcer): (Datapath, Wish, Announcer),
+        (datapath, paths, announcer): (Datapath, ProbeTargets, Announcer),
         addresses: Addresses,
         port: u16,
-        (work, quarantine): (Work, Quarantine),
+        (work, quarantine): (WorkMetrics, Quarantine),
     ) -> (Self, Handle) {
-        let (sender, questions) = mpsc::channel(QUESTIONS);
-        let (force, seen) = watch::channel(Force::default());
+        let (sender, questions) = mpsc::channel(QUERY_QUEUE_LEN);
+        let (force, seen) = watch::channel(AppliedState::default());
         let begun = Arc::new(AtomicU64::new(0));
         let handle = Handle {
-            questions: sender,
-            force: seen,
-            begun: begun.clone(),
+            queries: sender,
+            applied: seen,
+            passes_started: begun.clone(),
             directory: Directory::default(),
         };
         let (agenda, first, cluster, following) = Default::default();
         (
             Self {
                 membership,
-                sight,
+                views: sight,
                 datapath,
                 paths,
                 addresses,
                 port,
-                agenda,
-                first,
+                queue: agenda,
+                initial_sync: first,
                 cluster,
-                following,
-                questions,
-                force,
-                begun,
-                work,
-                checks: Arc::new(Semaphore::new(CHECKS)),
+                compiler: following,
+                queries: questions,
+                applied: force,
+                passes_started: begun,
+                metrics: work,
+                checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
                 directory: handle.directory.clone(),
                 announcer,
                 quarantine,
@@ -162,21 +162,21 @@ impl Reconciler {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut changes = self.membership.changes();
         self.mark_everything();
-        self.first = First::of(self.known_domains());
+        self.initial_sync = InitialSync::new(self.known_domains());
         let quarantine = self.quarantine.clone();
         let mut probes = tokio::time::interval(APPLIANCE_PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let next = self.agenda.next();
+            let next = self.queue.next_due();
             tokio::select! {
                 () = stop.cancelled() => return,
                 change = changes.recv() => match change {
-                    Ok(Scope::Domain(domain)) => self.agenda.mark(Job::Domain(domain), Instant::now()),
+                    Ok(Scope::Domain(domain)) => self.queue.mark(Job::Domain(domain), Instant::now()),
                     Ok(Scope::System) | Err(broadcast::error::RecvError::Lagged(_)) => self.mark_everything(),
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                Some(question) = self.questions.recv() => self.answer(question),
-                () = sleep_until(next) => self.work().await,
+                Some(question) = self.queries.recv() => self.handle_query(question),
+                () = sleep_until(next) => self.run_next_job().await,
                 () = self.datapath.events_pending() => {
                     if self.datapath.handle_events().await {
                         self.mark_everything();
@@ -188,7 +188,7 @@ impl Reconciler {
                     }
                 }
                 released = quarantine.released() => for domain in released {
-                    self.agenda.mark(Job::Domain(domain), Instant::now());
+                    self.queue.mark(Job::Domain(domain), Instant::now());
                 },
             }
         }
@@ -196,77 +196,77 @@ impl Reconciler {
 
     fn mark_everything(&mut self) {
         let now = Instant::now();
-        self.agenda.mark(Job::Vtep, now);
-        self.following.invalidate();
+        self.queue.mark(Job::Vtep, now);
+        self.compiler.invalidate();
         for domain in self.known_domains() {
-            self.agenda.mark(Job::Domain(domain), now);
+            self.queue.mark(Job::Domain(domain), now);
         }
     }
 
     /// The domains in the replica, and those still installed in the datapath.
     fn known_domains(&self) -> BTreeSet<DomainName> {
-        let mut domains = self.sight.domains();
+        let mut domains = self.views.domains();
         domains.extend(self.datapath.domains());
         domains
     }
 
-    fn answer(&mut self, question: Question) {
+    fn handle_query(&mut self, question: Query) {
         // Send errors are ignored: the caller may have timed out.
         match question {
-            Question::Unreachable(hosts) => self.set_unreachable(hosts),
-            Question::Run(run) => run(&mut self.datapath),
-            Question::Status(to) => drop(to.send(self.datapath.status())),
-            Question::Check(domain, endpoint, binding, to) => {
+            Query::Unreachable(hosts) => self.set_unreachable(hosts),
+            Query::Run(run) => run(&mut self.datapath),
+            Query::Status(to) => drop(to.send(self.datapath.status())),
+            Query::Check(domain, endpoint, binding, to) => {
                 // Without a permit the reply channel is dropped, which the caller reports as "busy".
                 if let Ok(permit) = self.checks.clone().try_acquire_owned() {
-                    let check = tokio::time::timeout(ANSWER_MAX, self.datapath.check(&domain, &endpoint, &binding));
+                    let check = tokio::time::timeout(QUERY_TIMEOUT, self.datapath.check(&domain, &endpoint, &binding));
                     tokio::spawn(async move {
-                        let told = match check.await {
-                            Ok(told) => told.map_err(|error| error.to_string()),
+                        let result = match check.await {
+                            Ok(result) => result.map_err(|error| error.to_string()),
                             Err(_) => Err("the kernel does not answer".to_owned()),
                         };
-                        drop((to.send(told), permit));
+                        drop((to.send(result), permit));
                     });
                 }
             }
-            Question::Functions(to) => drop(to.send(self.datapath.functions())),
-            Question::LoadFunction(file, to) => {
+            Query::Functions(to) => drop(to.send(self.datapath.functions())),
+            Query::LoadFunction(file, to) => {
                 let datapath = &mut self.datapath;
                 let loaded = datapath.load_function(&file.domain, &file.name, file.hook, &file.path, file.fail);
                 drop(to.send(loaded));
             }
-            Question::RemoveFunction(domain, name, to) => {
+            Query::RemoveFunction(domain, name, to) => {
                 drop(to.send(self.datapath.remove_function(&domain, &name)));
             }
         }
     }
 
     /// Runs one job that is due.
-    async fn work(&mut self) {
-        let Some(job) = self.agenda.take(Instant::now()) else {
+    async fn run_next_job(&mut self) {
+        let Some(job) = self.queue.take(Instant::now()) else {
             return;
         };
         let result = match &job {
             Job::Vtep => self.publish_vtep().await,
-            Job::TakeOver => self.take_over(),
-            Job::Domain(domain) => self.bring_into_force(domain).await,
+            Job::Cutover => self.cut_over(),
+            Job::Domain(domain) => self.reconcile_domain(domain).await,
         };
-        self.note(&job, result.as_ref().err());
+        self.record_result(&job, result.as_ref().err());
         let waits = self.datapath.upgrade_pending_for();
-        if job != Job::TakeOver && waits.is_some_and(|waits| self.first.may_take_over(waits)) {
-            self.agenda.mark(Job::TakeOver, Instant::now());
+        if job != Job::Cutover && waits.is_some_and(|waits| self.initial_sync.may_cut_over(waits)) {
+            self.queue.mark(Job::Cutover, Instant::now());
         }
         match result {
-            Ok(()) => self.agenda.done(&job),
+            Ok(()) => self.queue.done(&job),
             Err(error) => {
-                let again = self.agenda.failed(job.clone(), Instant::now());
+                let again = self.queue.failed(job.clone(), Instant::now());
                 tracing::warn!(?job, %error, ?again, "failed and will be tried again");
             }
         }
     }
 
-    fn take_over(&mut self) -> Result<(), String> {
-        let without = self.first.unapplied();
+    fn cut_over(&mut self) -> Result<(), String> {
+        let without = self.initial_sync.unapplied();
         if !without.is_empty() {
             tracing::error!(
                 ?without,
@@ -280,74 +280,78 @@ impl Reconciler {
     async fn publish_vtep(&mut self) -> Result<(), String> {
         let published = vtep::publish(
             &self.membership,
-            &self.sight,
+            &self.views,
             &self.datapath,
             &self.addresses,
             self.port,
         )
         .await;
         if let Some(rest) = published.map_err(|error| error.to_string())? {
-            self.agenda.later(Job::Vtep, Instant::now() + rest);
+            self.queue.schedule_at(Job::Vtep, Instant::now() + rest);
         }
         Ok(())
     }
 
     /// Compiles and applies a domain, unless it is quarantined because of earlier crashes.
-    async fn bring_into_force(&mut self, domain: &DomainName) -> Result<(), String> {
-        let root = self.sight.root(&Scope::Domain(domain.clone()));
+    async fn reconcile_domain(&mut self, domain: &DomainName) -> Result<(), String> {
+        let root = self.views.root(&Scope::Domain(domain.clone()));
         let begun = self.quarantine.begin(domain, root);
         let mut under_way = begun.map_err(|held| held.to_string())?;
-        let brought = self.bring(domain, &mut under_way).await;
-        under_way.over(brought.is_ok());
+        let brought = self.compile_and_apply(domain, &mut under_way).await;
+        under_way.finish(brought.is_ok());
         brought
     }
 
-    async fn bring(&mut self, domain: &DomainName, under_way: &mut UnderWay) -> Result<(), String> {
-        let pass = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+    async fn compile_and_apply(&mut self, domain: &DomainName, under_way: &mut Attempt) -> Result<(), String> {
+        let pass = self.passes_started.fetch_add(1, Ordering::SeqCst) + 1;
         if self.health_pass(domain, pass).is_some() {
             return Ok(());
         }
-        let (mut wanted, mut done) = self.pass(domain, under_way).await?;
-        if matches!(done, Err(Stopped::Whole)) {
-            self.following.forget(domain);
-            (wanted, done) = self.pass(domain, under_way).await?;
+        let (mut wanted, mut done) = self.try_pass(domain, under_way).await?;
+        if matches!(done, Err(ApplyError::NeedsFullState)) {
+            self.compiler.reset(domain);
+            (wanted, done) = self.try_pass(domain, under_way).await?;
         }
         let ports = match done {
             Ok(ports) => ports,
             Err(stopped) => {
-                self.following.forget(domain);
+                self.compiler.reset(domain);
                 return Err(stopped.to_string());
             }
         };
         if ports.values().any(is_waiting) {
             // There is no notification when a namespace appears, so poll.
-            self.agenda
-                .later(Job::Domain(domain.clone()), Instant::now() + WAITING_AGAIN);
+            self.queue
+                .schedule_at(Job::Domain(domain.clone()), Instant::now() + WAITING_PORT_RETRY);
         }
-        let gone = matches!(wanted.order, Order::Remove);
-        self.force.send_modify(|force| {
-            let in_force = force.domains.entry(domain.clone()).or_default();
-            (in_force.pass, in_force.root, in_force.ports) = (pass, wanted.root, ports);
-            match wanted.order {
-                Order::Remove => in_force.conditions.clear(),
-                Order::Whole(wanted) => in_force.conditions = wanted.conditions,
-                Order::Change(change) => change.update_conditions(&mut in_force.conditions),
+        let gone = matches!(wanted.update, Update::Remove);
+        self.applied.send_modify(|applied| {
+            let applied_domain = applied.domains.entry(domain.clone()).or_default();
+            (applied_domain.pass, applied_domain.root, applied_domain.ports) = (pass, wanted.root, ports);
+            match wanted.update {
+                Update::Remove => applied_domain.conditions.clear(),
+                Update::Replace(wanted) => applied_domain.conditions = wanted.conditions,
+                Update::Change(change) => change.update_conditions(&mut applied_domain.conditions),
             }
         });
         if gone {
-            self.forget_if_nothing_is_left(domain);
+            self.forget_if_collected(domain);
         }
-        let corrected = self.correct(domain, wanted.outdated).await;
+        let corrected = self.withdraw_outdated(domain, wanted.outdated).await;
         // Only a full compilation would find the outdated facts again.
-        corrected.inspect_err(|_| self.following.forget(domain))
+        corrected.inspect_err(|_| self.compiler.reset(domain))
     }
 
     /// Compiles a domain and applies the result. A panic in the compiler is returned as an error.
-    async fn pass(&mut self, domain: &DomainName, under_way: &mut UnderWay) -> Result<(Wanted, Done), String> {
+    async fn try_pass(
+        &mut self,
+        domain: &DomainName,
+        under_way: &mut Attempt,
+    ) -> Result<(Desired, ApplyResult), String> {
         let here = self.membership.id();
-        let found = under_way.contain(|| self.following.find(&self.sight, domain, here, &self.work));
+        let found = under_way.catch_panic(|| self.compiler.compile(&self.views, domain, here, &self.metrics));
         let mut wanted = found.map_err(|panicked| {
-            self.following.forget(domain);
+            self.compiler.reset(domain);
             panicked.to_string()
         })?;
         if wanted.cluster != self.cluster {
@@ -359,43 +363,43 @@ impl Reconciler {
         if let Some(object) = wanted.undecodable.clone()
             && self.datapath.domains().contains(domain)
         {
-            return Ok((wanted, Err(Stopped::Undecodable(object))));
+            return Ok((wanted, Err(ApplyError::Undecodable(object))));
         }
-        self.add_health(&mut wanted.order);
-        let done = tokio::time::timeout(APPLY_MAX, self.obey(domain, &wanted.order)).await;
+        self.add_health(&mut wanted.update);
+        let done = tokio::time::timeout(APPLY_TIMEOUT, self.apply(domain, &wanted.update)).await;
         let done = match done {
             Ok(Err(error)) => Err(error.into()),
             Ok(Ok(ports)) => wanted
                 .undecodable
                 .clone()
-                .map(Stopped::Undecodable)
+                .map(ApplyError::Undecodable)
                 .map_or(Ok(ports), Err),
-            Err(_) => Err(Stopped::Late),
+            Err(_) => Err(ApplyError::Timeout),
         };
         Ok((wanted, done))
     }
 
     /// Applies an update to the datapath and returns the state of the domain's ports.
-    async fn obey(
+    async fn apply(
         &mut self,
         domain: &DomainName,
-        order: &Order,
+        order: &Update,
     ) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
         let begun = Instant::now();
         let applied = match order {
-            Order::Remove => {
-                self.paths.want(domain, &BTreeMap::new());
+            Update::Remove => {
+                self.paths.set(domain, &BTreeMap::new());
                 self.directory.update(domain, order, |_| None);
                 LocalIds::update(&self.directory, &self.datapath, domain, order);
-                self.announcer.applied(domain, order, &self.directory);
+                self.announcer.announce_changes(domain, order, &self.directory);
                 return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
             }
-            Order::Whole(wanted) => {
-                self.paths.want(domain, &wanted.hosts);
+            Update::Replace(wanted) => {
+                self.paths.set(domain, &wanted.hosts);
                 self.datapath.apply(wanted).await?
             }
-            Order::Change(change) => {
-                self.paths.want(domain, &change.forwarding.hosts);
+            Update::Change(change) => {
+                self.paths.set(domain, &change.forwarding.hosts);
                 self.datapath.apply_change(change).await?
             }
         };
@@ -404,9 +408,9 @@ impl Reconciler {
                 PortState::Programmed { ifindex, .. } => self.datapath.port_id(*ifindex),
                 PortState::Waiting(_) => None,
             });
-        self.announcer.applied(domain, order, &self.directory);
+        self.announcer.announce_changes(domain, order, &self.directory);
         LocalIds::update(&self.directory, &self.datapath, domain, order);
-        self.work.applied(begun.elapsed(), applied.operations);
+        self.metrics.record_apply(begun.elapsed(), applied.operations);
         if applied.operations > 0 {
             tracing::debug!(%domain, operations = applied.operations, "applied");
         }
@@ -414,30 +418,30 @@ impl Reconciler {
     }
 
     /// A deleted domain stays in the applied state while it has records, so that callers can wait for its deletion.
-    fn forget_if_nothing_is_left(&self, domain: &DomainName) {
-        if !self.sight.domains().contains(domain) {
-            self.force.send_modify(|force| {
-                force.domains.remove(domain);
+    fn forget_if_collected(&self, domain: &DomainName) {
+        if !self.views.domains().contains(domain) {
+            self.applied.send_modify(|applied| {
+                applied.domains.remove(domain);
             });
         }
     }
 
     /// Withdraws this host's facts about endpoints that moved to another host, were deleted or were detached. Each fact
     /// is checked again first: the endpoint may have been recreated or reattached while the datapath removed its port.
-    async fn correct(&self, domain: &DomainName, outdated: Vec<Outdated>) -> Result<(), String> {
+    async fn withdraw_outdated(&self, domain: &DomainName, outdated: Vec<OutdatedFact>) -> Result<(), String> {
         let (scope, here) = (Scope::Domain(domain.clone()), self.membership.id());
-        let stands = |word: &Outdated| {
+        let is_current = |word: &OutdatedFact| {
             self.membership.read(|replica| {
-                let own = Own {
+                let own = LocalFacts {
                     replica,
                     scope: &scope,
                     here,
                 };
-                own.is_still(word)
+                own.is_still_outdated(word)
             })
         };
-        let outdated = outdated.into_iter().filter(stands);
-        let writes: Vec<_> = outdated.map(|word| (word.write, word.said)).collect();
+        let outdated = outdated.into_iter().filter(is_current);
+        let writes: Vec<_> = outdated.map(|word| (word.write, word.version)).collect();
         if writes.is_empty() {
             return Ok(());
         }
@@ -448,18 +452,18 @@ impl Reconciler {
         written.map(drop).map_err(|error| error.to_string())
     }
 
-    fn note(&mut self, job: &Job, error: Option<&String>) {
-        self.first.note(job, error.is_none());
-        let (started, unapplied) = (self.first.is_tried(), self.first.unapplied().clone());
-        self.force.send_modify(|force| {
+    fn record_result(&mut self, job: &Job, error: Option<&String>) {
+        self.initial_sync.record(job, error.is_none());
+        let (started, unapplied) = (self.initial_sync.all_attempted(), self.initial_sync.unapplied().clone());
+        self.applied.send_modify(|applied| {
             match (job, error) {
-                (Job::Vtep, error) => force.vtep = error.cloned(),
-                (Job::TakeOver, error) => force.take_over = error.cloned(),
-                (Job::Domain(domain), Some(error)) => drop(force.failures.insert(domain.clone(), error.clone())),
-                (Job::Domain(domain), None) => drop(force.failures.remove(domain)),
+                (Job::Vtep, error) => applied.vtep_error = error.cloned(),
+                (Job::Cutover, error) => applied.cutover_error = error.cloned(),
+                (Job::Domain(domain), Some(error)) => drop(applied.failures.insert(domain.clone(), error.clone())),
+                (Job::Domain(domain), None) => drop(applied.failures.remove(domain)),
             }
-            force.started |= started;
-            force.unapplied = unapplied;
+            applied.started |= started;
+            applied.unapplied = unapplied;
         });
     }
 }
@@ -476,8 +480,8 @@ fn is_waiting(port: &PortState) -> bool {
 }
 
 /// The reason why each waiting port is not programmed, by endpoint.
-pub(crate) fn waiting(in_force: &InForce) -> BTreeMap<String, String> {
-    let waits = in_force.ports.iter().filter_map(|(endpoint, port)| match port {
+pub(crate) fn waiting_ports(applied_domain: &AppliedDomain) -> BTreeMap<String, String> {
+    let waits = applied_domain.ports.iter().filter_map(|(endpoint, port)| match port {
         PortState::Waiting(why) => Some((endpoint.to_string(), why.clone())),
         PortState::Programmed { .. } => None,
     });

@@ -11,15 +11,15 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// For each domain, the VTEPs of the hosts that its FDB entries point to.
-type Wanted = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
+type HostsByDomain = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
 
 /// Tells the prober task which hosts to probe.
 #[derive(Debug)]
-pub(crate) struct Wish(watch::Sender<Wanted>);
+pub(crate) struct ProbeTargets(watch::Sender<HostsByDomain>);
 
-impl Wish {
+impl ProbeTargets {
     /// Sets the remote hosts that a domain needs to reach.
-    pub(crate) fn want(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>) {
+    pub(crate) fn set(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>) {
         self.0.send_if_modified(|wanted| {
             let before = if hosts.is_empty() {
                 wanted.remove(domain)
@@ -35,8 +35,8 @@ impl Wish {
 pub(crate) type Paths = watch::Receiver<BTreeMap<NodeId, PathState>>;
 
 /// Spawns the prober task, which runs until stopped.
-pub(crate) fn start(prober: Prober, stop: CancellationToken) -> (Wish, Paths) {
-    let (wish, wanted) = watch::channel(Wanted::new());
+pub(crate) fn start(prober: Prober, stop: CancellationToken) -> (ProbeTargets, Paths) {
+    let (targets, wanted) = watch::channel(HostsByDomain::new());
     let (found, paths) = watch::channel(BTreeMap::new());
     tokio::spawn(async move {
         tokio::select! {
@@ -44,12 +44,12 @@ pub(crate) fn start(prober: Prober, stop: CancellationToken) -> (Wish, Paths) {
             () = run(prober, wanted, found) => {}
         }
     });
-    (Wish(wish), paths)
+    (ProbeTargets(targets), paths)
 }
 
 async fn run(
     mut prober: Prober,
-    mut wanted: watch::Receiver<Wanted>,
+    mut wanted: watch::Receiver<HostsByDomain>,
     found: watch::Sender<BTreeMap<NodeId, PathState>>,
 ) {
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
@@ -75,15 +75,15 @@ async fn run(
     }
 }
 
-fn round(prober: &mut Prober, wanted: &mut watch::Receiver<Wanted>) -> Result<(), datapath::Error> {
+fn round(prober: &mut Prober, wanted: &mut watch::Receiver<HostsByDomain>) -> Result<(), datapath::Error> {
     if wanted.has_changed().unwrap_or(false) {
-        let hosts = wanted.borrow_and_update().values().flatten().map(own).collect();
+        let hosts = wanted.borrow_and_update().values().flatten().map(clone_entry).collect();
         prober.set_hosts(&hosts)?;
     }
     prober.round()
 }
 
-fn own((node, vtep): (&NodeId, &Vtep)) -> (NodeId, Vtep) {
+fn clone_entry((node, vtep): (&NodeId, &Vtep)) -> (NodeId, Vtep) {
     (*node, vtep.clone())
 }
 
@@ -93,8 +93,8 @@ mod tests {
 
     #[tokio::test]
     async fn targets_notify_only_on_change() {
-        let (sender, mut wanted) = watch::channel(Wanted::new());
-        let wish = Wish(sender);
+        let (sender, mut wanted) = watch::channel(HostsByDomain::new());
+        let targets = ProbeTargets(sender);
         let red: DomainName = "red".parse().expect("a label");
         let host = Vtep {
             ipv4: Some([192, 0, 2, 2].into()),
@@ -103,15 +103,15 @@ mod tests {
             underlay_mtu: 1500,
         };
         let hosts: BTreeMap<NodeId, Vtep> = [(NodeId::of_key(&[2; 32]), host)].into();
-        let mut heard = |hosts: &BTreeMap<NodeId, Vtep>| {
-            wish.want(&red, hosts);
-            let heard = wanted.has_changed().expect("the sender is alive");
+        let mut changed = |hosts: &BTreeMap<NodeId, Vtep>| {
+            targets.set(&red, hosts);
+            let changed = wanted.has_changed().expect("the sender is alive");
             wanted.mark_unchanged();
-            (heard, wanted.borrow().len())
+            (changed, wanted.borrow().len())
         };
-        assert_eq!(heard(&BTreeMap::new()), (false, 0));
-        assert_eq!(heard(&hosts), (true, 1));
-        assert_eq!(heard(&hosts), (false, 1));
-        assert_eq!(heard(&BTreeMap::new()), (true, 0));
+        assert_eq!(changed(&BTreeMap::new()), (false, 0));
+        assert_eq!(changed(&hosts), (true, 1));
+        assert_eq!(changed(&hosts), (false, 1));
+        assert_eq!(changed(&BTreeMap::new()), (true, 0));
     }
 }

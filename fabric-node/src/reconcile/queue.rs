@@ -2,7 +2,7 @@
 //!
 //! The caller supplies the time.
 //!
-//! A job that is marked several times within [`GATHER`] runs once. A failed job is retried with exponential backoff up
+//! A job that is marked several times within [`DEBOUNCE`] runs once. A failed job is retried with exponential backoff up
 //! to [`RETRY_MAX`]. Marking it again skips the backoff, because the change may have fixed the cause.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use overlay::name::DomainName;
 use tokio::time::Instant;
 
 /// Marks within this interval are coalesced.
-const GATHER: Duration = Duration::from_millis(5);
+const DEBOUNCE: Duration = Duration::from_millis(5);
 /// Delay after the first failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -22,33 +22,33 @@ pub(crate) enum Job {
     /// Publishes this host's VTEP.
     Vtep,
     /// Cuts over to this build's tables in a hitless upgrade.
-    TakeOver,
+    Cutover,
     /// Compiles and applies one domain.
     Domain(DomainName),
 }
 
 /// Pending jobs with their due times and failure counts.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct WorkQueue {
     due: BTreeMap<Job, Instant>,
     failures: BTreeMap<Job, u32>,
 }
 
-impl Agenda {
+impl WorkQueue {
     /// Schedules a job because one of its inputs changed.
     pub(crate) fn mark(&mut self, job: Job, now: Instant) {
-        let soon = now + GATHER;
+        let soon = now + DEBOUNCE;
         let due = self.due.entry(job).or_insert(soon);
         *due = soon.min(*due);
     }
 
     /// Schedules a job for `when`, unless it is already scheduled.
-    pub(crate) fn later(&mut self, job: Job, when: Instant) {
+    pub(crate) fn schedule_at(&mut self, job: Job, when: Instant) {
         self.due.entry(job).or_insert(when);
     }
 
     /// When the next job is due.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    pub(crate) fn next_due(&self) -> Option<Instant> {
         self.due.values().min().copied()
     }
 
@@ -85,47 +85,47 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn close_marks_are_coalesced() {
-        let (mut agenda, start) = (Agenda::default(), Instant::now());
-        agenda.mark(red(), start);
-        agenda.mark(red(), start + Duration::from_millis(3));
-        assert_eq!(agenda.take(start), None);
-        let due = agenda.next().expect("a job is scheduled");
-        assert_eq!(due, start + GATHER);
-        assert_eq!(agenda.take(due), Some(red()));
-        assert_eq!((agenda.take(due), agenda.next()), (None, None));
+        let (mut work_queue, start) = (WorkQueue::default(), Instant::now());
+        work_queue.mark(red(), start);
+        work_queue.mark(red(), start + Duration::from_millis(3));
+        assert_eq!(work_queue.take(start), None);
+        let due = work_queue.next_due().expect("a job is scheduled");
+        assert_eq!(due, start + DEBOUNCE);
+        assert_eq!(work_queue.take(due), Some(red()));
+        assert_eq!((work_queue.take(due), work_queue.next_due()), (None, None));
     }
 
     #[tokio::test(start_paused = true)]
     async fn busy_job_does_not_starve_others() {
-        let (mut agenda, mut now) = (Agenda::default(), Instant::now());
+        let (mut work_queue, mut now) = (WorkQueue::default(), Instant::now());
         let blue = Job::Domain("blue".parse().expect("a label"));
-        agenda.mark(blue.clone(), now);
-        agenda.mark(red(), now + Duration::from_millis(1));
+        work_queue.mark(blue.clone(), now);
+        work_queue.mark(red(), now + Duration::from_millis(1));
         let mut done = Vec::new();
         for _ in 0..4 {
-            now += 2 * GATHER;
-            done.extend(agenda.take(now));
-            agenda.mark(blue.clone(), now);
+            now += 2 * DEBOUNCE;
+            done.extend(work_queue.take(now));
+            work_queue.mark(blue.clone(), now);
         }
         assert_eq!(done[..2], [blue, red()]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn failures_back_off_and_changes_skip_the_backoff() {
-        let (mut agenda, now) = (Agenda::default(), Instant::now());
+        let (mut work_queue, now) = (WorkQueue::default(), Instant::now());
         let mut delays = Vec::new();
         for _ in 0..9 {
-            delays.push(agenda.failed(red(), now));
-            assert_eq!(agenda.take(now + RETRY_MAX), Some(red()));
+            delays.push(work_queue.failed(red(), now));
+            assert_eq!(work_queue.take(now + RETRY_MAX), Some(red()));
         }
         assert_eq!(delays[..3], [250, 500, 1000].map(Duration::from_millis));
         assert_eq!(delays[8], RETRY_MAX);
-        agenda.failed(red(), now);
-        agenda.mark(red(), now);
-        assert_eq!(agenda.next(), Some(now + GATHER));
-        agenda.done(&red());
-        assert_eq!(agenda.failed(Job::Vtep, now), RETRY_MIN);
-        agenda.take(now + GATHER);
-        assert_eq!(agenda.failed(red(), now), RETRY_MIN);
+        work_queue.failed(red(), now);
+        work_queue.mark(red(), now);
+        assert_eq!(work_queue.next_due(), Some(now + DEBOUNCE));
+        work_queue.done(&red());
+        assert_eq!(work_queue.failed(Job::Vtep, now), RETRY_MIN);
+        work_queue.take(now + DEBOUNCE);
+        assert_eq!(work_queue.failed(red(), now), RETRY_MIN);
     }
 }

@@ -74,7 +74,7 @@ async fn replace_each_object() {
     membership.write_facts(scope.clone(), vec![attached]).await.unwrap();
     let port_is_up = || sh("ip link show up | grep -q port0@");
     reconciler.publish_vtep().await.unwrap();
-    reconciler.bring_into_force(&red).await.unwrap();
+    reconciler.reconcile_domain(&red).await.unwrap();
     for object in &objects {
         write(
             object.key(),
@@ -85,7 +85,7 @@ async fn replace_each_object() {
         )
         .await;
         for _ in 0..3 {
-            let error = reconciler.bring_into_force(&red).await.unwrap_err();
+            let error = reconciler.reconcile_domain(&red).await.unwrap_err();
             assert!(
                 error.starts_with(&format!("cannot decode {}", object.kind())),
                 "{error}"
@@ -93,10 +93,10 @@ async fn replace_each_object() {
             assert!(port_is_up(), "{error}");
         }
         write(object.key(), Some(object.spec.encode())).await;
-        reconciler.bring_into_force(&red).await.unwrap();
+        reconciler.reconcile_domain(&red).await.unwrap();
     }
     write(objects[0].key(), None).await;
-    reconciler.bring_into_force(&red).await.unwrap();
+    reconciler.reconcile_domain(&red).await.unwrap();
     assert!(!port_is_up(), "a real deletion removes the port");
     membership.shutdown().await;
 }
@@ -128,21 +128,21 @@ async fn reconciler() -> Reconciler {
         connections: datapath::CONNECTIONS_MAX,
     };
     let datapath = Datapath::open(kernel.clone()).await.unwrap();
-    let (wish, _) = paths::start(datapath::Prober::open(&kernel).unwrap(), CancellationToken::new());
+    let (targets, _) = paths::start(datapath::Prober::open(&kernel).unwrap(), CancellationToken::new());
     let addresses = Addresses {
         advertise: vec![listen],
         ipv4,
         ipv6: None,
     };
-    let sight = Sight::new(membership.clone());
+    let view_reader = ViewReader::new(membership.clone());
     let arp = Announcer::new(datapath.services().unwrap().1.into());
     Reconciler::new(
-        sight,
+        view_reader,
         membership,
-        (datapath, wish, arp),
+        (datapath, targets, arp),
         addresses,
         4789,
-        (Work::default(), quarantine),
+        (WorkMetrics::default(), quarantine),
     )
     .0
 }

@@ -16,24 +16,24 @@ use overlay::name::DomainName;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
 
-use super::incremental::{Entry, Ground, Look, What};
-use super::withdraw::{Outdated, Own};
+use super::incremental::{CompileScope, CompiledDomain, Inputs, Snapshot};
+use super::withdraw::{LocalFacts, OutdatedFact};
 use crate::api::backend::Author;
 
 /// Capacity of each of the two claim verification caches.
-const VERDICTS_MAX: usize = 65_536;
+const CLAIM_CACHE_MAX: usize = 65_536;
 
 /// Cached results of claim verification, keyed by the digest of (anchor list version, claim).
 #[derive(Debug, Default)]
-struct Verdicts {
+struct ClaimCache {
     /// Valid claims, with the version of the latest anchor list that proves each.
-    good: BTreeMap<Digest, u64>,
+    valid: BTreeMap<Digest, u64>,
     /// Invalid claims, with the size of the keyring at the time: a key that arrives later may make the claim valid.
-    bad: BTreeMap<Digest, usize>,
+    invalid: BTreeMap<Digest, usize>,
 }
 
-fn remember<T>(verdicts: &mut BTreeMap<Digest, T>, claim: Digest, verdict: T) {
-    if verdicts.len() >= VERDICTS_MAX {
+fn insert_bounded<T>(verdicts: &mut BTreeMap<Digest, T>, claim: Digest, verdict: T) {
+    if verdicts.len() >= CLAIM_CACHE_MAX {
         verdicts.clear();
     }
     verdicts.insert(claim, verdict);
@@ -41,7 +41,7 @@ fn remember<T>(verdicts: &mut BTreeMap<Digest, T>, claim: Digest, verdict: T) {
 
 /// A snapshot of a domain's view.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct DomainSnapshot {
     /// `None` if the domain does not exist.
     pub(crate) view: Option<View>,
     /// Digest of the records from which the view was built.
@@ -50,26 +50,26 @@ pub(crate) struct Seen {
 
 /// Builds views from the replica. Clones share their caches.
 #[derive(Debug, Clone)]
-pub(crate) struct Sight {
+pub(crate) struct ViewReader {
     pub(crate) membership: Membership,
-    verdicts: Arc<Mutex<Verdicts>>,
-    shared: Arc<Mutex<Option<Shared>>>,
-    book: Arc<Mutex<Book>>,
+    claim_cache: Arc<Mutex<ClaimCache>>,
+    cluster_cache: Arc<Mutex<Option<ClusterCache>>>,
+    catalogue_cache: Arc<Mutex<CatalogueCache>>,
 }
 
 /// The cached catalogue of all objects. It is built on first use, so it stays empty on a node that accepts no writes.
 #[derive(Debug, Default)]
-struct Book {
+struct CatalogueCache {
     /// Version of the anchor list against which claims were verified.
-    anchors: u64,
+    anchors_version: u64,
     /// Each domain's change counter at the last refresh.
-    moments: BTreeMap<DomainName, u64>,
+    revisions: BTreeMap<DomainName, u64>,
     catalogue: Catalogue,
 }
 
-impl Book {
+impl CatalogueCache {
     /// Reads the records that changed since the last refresh.
-    fn follow(&mut self, replica: &Replica, anchors: u64, verify: &dyn Fn(&Claim) -> Option<u64>) {
+    fn refresh(&mut self, replica: &Replica, anchors: u64, verify: &dyn Fn(&Claim) -> Option<u64>) {
         let there: BTreeMap<DomainName, u64> = replica
             .scopes()
             .filter_map(|scope| match scope {
@@ -77,14 +77,14 @@ impl Book {
                 Scope::Domain(domain) => Some((domain.clone(), replica.changelog_position(scope))),
             })
             .collect();
-        if self.anchors != anchors || self.moments.keys().any(|known| !there.contains_key(known)) {
+        if self.anchors_version != anchors || self.revisions.keys().any(|known| !there.contains_key(known)) {
             *self = Self {
-                anchors,
+                anchors_version: anchors,
                 ..Self::default()
             };
         }
         for (domain, moment) in &there {
-            let known = self.moments.get(domain);
+            let known = self.revisions.get(domain);
             if known == Some(moment) {
                 continue;
             }
@@ -93,34 +93,34 @@ impl Book {
                 self.catalogue.read(replica, domain, verify);
             }
         }
-        self.moments = there;
+        self.revisions = there;
     }
 }
 
 /// The cached cluster-wide state that all views share, and the inputs from which it was built.
 #[derive(Debug)]
-struct Shared {
+struct ClusterCache {
     /// The replica's global change counter.
-    moment: u64,
+    global_revision: u64,
     /// Each scope's change counter.
-    moments: BTreeMap<Scope, u64>,
+    revisions: BTreeMap<Scope, u64>,
     names: BTreeMap<NodeId, Label>,
     /// Version of the anchor list against which claims were verified.
-    anchors: u64,
+    anchors_version: u64,
     cluster: Arc<Cluster>,
 }
 
-impl Shared {
+impl ClusterCache {
     /// Advances the counters past changes that do not affect the cache. Returns false if it must be rebuilt.
-    fn follow(&mut self, replica: &Replica) -> bool {
-        if self.moment == replica.change_count() {
+    fn revalidate(&mut self, replica: &Replica) -> bool {
+        if self.global_revision == replica.change_count() {
             return true;
         }
         let mut newer = Vec::new();
         for scope in replica.scopes() {
             let (moment, known) = (
                 replica.changelog_position(scope),
-                self.moments.get(scope).copied().unwrap_or_default(),
+                self.revisions.get(scope).copied().unwrap_or_default(),
             );
             if moment == known {
                 continue;
@@ -134,30 +134,30 @@ impl Shared {
             }
             newer.push((scope.clone(), moment));
         }
-        self.moments.extend(newer);
-        self.moment = replica.change_count();
+        self.revisions.extend(newer);
+        self.global_revision = replica.change_count();
         true
     }
 }
 
-impl Sight {
+impl ViewReader {
     pub(crate) fn new(membership: Membership) -> Self {
         Self {
             membership,
-            verdicts: Arc::default(),
-            shared: Arc::default(),
-            book: Arc::default(),
+            claim_cache: Arc::default(),
+            cluster_cache: Arc::default(),
+            catalogue_cache: Arc::default(),
         }
     }
 
     /// Builds the current view of a domain.
-    pub(crate) fn read(&self, domain: &DomainName) -> Seen {
-        let (names, cluster) = (self.names(), self.membership.cluster());
+    pub(crate) fn read(&self, domain: &DomainName) -> DomainSnapshot {
+        let (names, cluster) = (self.node_names(), self.membership.cluster());
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
-            let shared = self.shared(replica, names, cluster.anchors.version, &verify);
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
+            let shared = self.cached_cluster(replica, names, cluster.anchors.version, &verify);
             let view = View::from_replica(replica, domain, &shared, &verify);
-            Seen {
+            DomainSnapshot {
                 view,
                 root: replica.root(&Scope::Domain(domain.clone())),
             }
@@ -168,7 +168,7 @@ impl Sight {
     pub(crate) fn preview(&self, domain: &DomainName, writes: &BTreeMap<Key, Option<Body>>) -> Option<View> {
         let (shared, cluster, scope) = (self.cluster(), self.membership.cluster(), Scope::Domain(domain.clone()));
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             let stored = || replica.intents(&scope).flat_map(|(_, it)| it.all());
             let newest = stored().max_by_key(|it| it.stamp)?;
             let written = writes.iter().map(|(key, body)| Intent {
@@ -184,78 +184,82 @@ impl Sight {
     }
 
     /// Reads the compiler's input for a domain: only the changes since `followed` if possible, otherwise all of it.
-    pub(crate) fn look(&self, domain: &DomainName, followed: Option<&Entry>) -> Look {
-        let (names, cluster, scope) = (self.names(), self.membership.cluster(), Scope::Domain(domain.clone()));
+    pub(crate) fn snapshot(&self, domain: &DomainName, followed: Option<&CompiledDomain>) -> Snapshot {
+        let (names, cluster, scope) = (
+            self.node_names(),
+            self.membership.cluster(),
+            Scope::Domain(domain.clone()),
+        );
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
-            let ground = Ground {
-                cluster: self.shared(replica, names, cluster.anchors.version, &verify),
-                anchors: cluster.anchors.version,
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
+            let ground = Inputs {
+                cluster: self.cached_cluster(replica, names, cluster.anchors.version, &verify),
+                anchors_version: cluster.anchors.version,
             };
             let records = (replica, &scope);
-            let followed = followed.filter(|entry| entry.ground == ground);
-            let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.moment));
+            let followed = followed.filter(|entry| entry.inputs == ground);
+            let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.revision));
             let part = followed.zip(touched.as_ref()).and_then(|(entry, touched)| {
                 entry
-                    .followed
+                    .compiler
                     .affected_part(touched, &records, &ground.cluster, &verify)
             });
             let only_policies =
                 touched.is_some_and(|keys| keys.iter().all(|it| &*it.kind == Kind::SecurityPolicy.as_str()));
             let whole = || {
                 let view = View::from_replica(replica, domain, &ground.cluster, &verify)?;
-                Some(What::Whole(Box::new((
+                Some(CompileScope::Full(Box::new((
                     view,
                     (!only_policies).then(|| Holdings::of(&records)),
                 ))))
             };
             let what = match part {
-                Some(part) => What::Part(Box::new(part)),
-                None => whole().unwrap_or(What::Nothing),
+                Some(part) => CompileScope::Partial(Box::new(part)),
+                None => whole().unwrap_or(CompileScope::Absent),
             };
-            Look {
+            Snapshot {
                 root: replica.root(&scope),
-                moment: replica.changelog_position(&scope),
+                revision: replica.changelog_position(&scope),
                 outdated: self.outdated(replica, &scope, &what),
                 undecodable: undecodable(replica, domain, &what),
-                ground,
-                what,
+                inputs: ground,
+                to_compile: what,
             }
         })
     }
 
     /// The current cluster-wide state that all views share.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        let (names, cluster) = (self.names(), self.membership.cluster());
+        let (names, cluster) = (self.node_names(), self.membership.cluster());
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
-            self.shared(replica, names, cluster.anchors.version, &verify)
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
+            self.cached_cluster(replica, names, cluster.anchors.version, &verify)
         })
     }
 
     /// Only the hosts' VTEPs and their address conflicts. Reads no domain's records.
-    pub(crate) fn tunnel_ends(&self) -> Cluster {
+    pub(crate) fn vteps(&self) -> Cluster {
         let cluster = self.membership.cluster();
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             Cluster::of(BTreeMap::new(), replica.facts(&Scope::System), [], &verify)
         })
     }
 
     /// Returns the cached cluster-wide state. Building it reads the networks of all domains, so it is rebuilt only when
     /// a network, a gateway, a node name, a system record or the anchor list has changed.
-    fn shared(
+    fn cached_cluster(
         &self,
         replica: &Replica,
         names: BTreeMap<NodeId, Label>,
         anchors: u64,
         verify: &dyn Fn(&Claim) -> Option<u64>,
     ) -> Arc<Cluster> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.cluster_cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = &mut *shared
             && known.names == names
-            && known.anchors == anchors
-            && known.follow(replica)
+            && known.anchors_version == anchors
+            && known.revalidate(replica)
         {
             return known.cluster.clone();
         }
@@ -263,11 +267,11 @@ impl Sight {
         let moments = replica
             .scopes()
             .map(|scope| (scope.clone(), replica.changelog_position(scope)));
-        *shared = Some(Shared {
-            moment: replica.change_count(),
-            moments: moments.collect(),
+        *shared = Some(ClusterCache {
+            global_revision: replica.change_count(),
+            revisions: moments.collect(),
             names,
-            anchors,
+            anchors_version: anchors,
             cluster: cluster.clone(),
         });
         cluster
@@ -285,7 +289,7 @@ impl Sight {
     }
 
     /// The number of objects (including tombstones) and of facts in each scope.
-    pub(crate) fn records(&self) -> BTreeMap<Scope, (usize, usize)> {
+    pub(crate) fn record_counts(&self) -> BTreeMap<Scope, (usize, usize)> {
         self.membership.read(|replica| {
             let count = |scope: &Scope| (replica.intents(scope).count(), replica.facts(scope).count());
             replica.scopes().map(|scope| (scope.clone(), count(scope))).collect()
@@ -297,14 +301,14 @@ impl Sight {
         let cluster = self.membership.cluster();
         let node_addresses = self.cluster().addresses.clone();
         let exclusive_sources = self.membership.upgrade().agreed < overlay::view::workload::SINCE;
-        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.catalogue_cache.lock().unwrap_or_else(PoisonError::into_inner);
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.proof(claim, &cluster.anchors, cluster.id, replica);
-            book.follow(replica, cluster.anchors.version, &verify);
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
+            guard.refresh(replica, cluster.anchors.version, &verify);
         });
-        book.catalogue.exclusive_sources = exclusive_sources;
-        book.catalogue.node_addresses = node_addresses;
-        look(&book.catalogue)
+        guard.catalogue.exclusive_sources = exclusive_sources;
+        guard.catalogue.node_addresses = node_addresses;
+        look(&guard.catalogue)
     }
 
     /// Digest of a scope's records.
@@ -328,20 +332,20 @@ impl Sight {
     }
 
     /// This node's name.
-    pub(crate) fn name(&self) -> String {
+    pub(crate) fn node_name(&self) -> String {
         let here = self.membership.id();
-        self.names()
+        self.node_names()
             .get(&here)
             .map_or_else(|| here.to_string(), ToString::to_string)
     }
 
     /// The author to record for a write: `AUTHOR@NODE`.
     pub(crate) fn author(&self, author: &Author) -> String {
-        format!("{author}@{}", self.name())
+        format!("{author}@{}", self.node_name())
     }
 
     /// The names of all members.
-    pub(crate) fn names(&self) -> BTreeMap<NodeId, Label> {
+    pub(crate) fn node_names(&self) -> BTreeMap<NodeId, Label> {
         self.membership
             .members()
             .into_iter()
@@ -349,46 +353,46 @@ impl Sight {
             .collect()
     }
 
-    fn outdated(&self, replica: &Replica, scope: &Scope, what: &What) -> Vec<Outdated> {
+    fn outdated(&self, replica: &Replica, scope: &Scope, what: &CompileScope) -> Vec<OutdatedFact> {
         let (view, names) = match what {
-            What::Nothing => (None, None),
-            What::Part(part) => (Some(part.view()), Some(part.names())),
-            What::Whole(whole) => (Some(&whole.0), None),
+            CompileScope::Absent => (None, None),
+            CompileScope::Partial(part) => (Some(part.view()), Some(part.names())),
+            CompileScope::Full(whole) => (Some(&whole.0), None),
         };
         let here = self.membership.id();
-        Own { replica, scope, here }.outdated(view, names)
+        LocalFacts { replica, scope, here }.outdated(view, names)
     }
 
     /// Verifies a claim through the cache, and returns the version of the latest anchor list that proves it.
-    fn proof(&self, claim: &Claim, anchors: &Anchors, cluster: ClusterId, replica: &Replica) -> Option<u64> {
+    fn verify_claim(&self, claim: &Claim, anchors: &Anchors, cluster: ClusterId, replica: &Replica) -> Option<u64> {
         let known_as = Digest::of(&[&postcard::to_stdvec(&(anchors.version, claim)).ok()?]);
-        let verdicts = || self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdicts = || self.claim_cache.lock().unwrap_or_else(PoisonError::into_inner);
         let nodes = replica.keyring().size();
         {
             let known = verdicts();
-            if let Some(list) = known.good.get(&known_as) {
+            if let Some(list) = known.valid.get(&known_as) {
                 return Some(*list);
             }
-            if known.bad.get(&known_as) == Some(&nodes) {
+            if known.invalid.get(&known_as) == Some(&nodes) {
                 return None;
             }
         }
         let proof = claim.verify(anchors, replica.keyring(), cluster);
         match proof {
-            Some(list) => remember(&mut verdicts().good, known_as, list),
-            None => remember(&mut verdicts().bad, known_as, nodes),
+            Some(list) => insert_bounded(&mut verdicts().valid, known_as, list),
+            None => insert_bounded(&mut verdicts().invalid, known_as, nodes),
         }
         proof
     }
 }
 
 /// The first object that this build cannot decode, with the reason.
-fn undecodable(replica: &Replica, domain: &DomainName, what: &What) -> Option<String> {
+fn undecodable(replica: &Replica, domain: &DomainName, what: &CompileScope) -> Option<String> {
     let view = match what {
-        What::Part(part) => part.view(),
-        What::Whole(whole) => &whole.0,
+        CompileScope::Partial(part) => part.view(),
+        CompileScope::Full(whole) => &whole.0,
         // An undecodable Domain has no view, like a deleted one.
-        What::Nothing => {
+        CompileScope::Absent => {
             let record = replica.intent(&Scope::Domain(domain.clone()), &Kind::Domain.key(domain))?;
             let error = Spec::decode(Kind::Domain, record.visible().body.as_ref()?).err()?;
             return Some(format!("Domain {domain} ({error})"));

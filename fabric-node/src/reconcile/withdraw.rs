@@ -16,9 +16,9 @@ use overlay::view::{View, precedence};
 
 /// One of this host's facts about an endpoint that must be replaced or withdrawn.
 #[derive(Debug)]
-pub(crate) struct Outdated {
+pub(crate) struct OutdatedFact {
     /// Epoch and sequence number of the published fact.
-    pub(crate) said: (u64, u64),
+    pub(crate) version: (u64, u64),
     /// Whether the reason is that the endpoint was deleted.
     deleted: bool,
     pub(crate) write: FactWrite,
@@ -26,21 +26,22 @@ pub(crate) struct Outdated {
 
 /// This host's facts in one domain.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Own<'a> {
+pub(crate) struct LocalFacts<'a> {
     pub(crate) replica: &'a Replica,
     pub(crate) scope: &'a Scope,
     pub(crate) here: NodeId,
 }
 
-impl Own<'_> {
+impl LocalFacts<'_> {
     /// The replacement for an attachment with this counter: a detachment if an older attachment would otherwise win,
     /// else nothing.
-    pub(crate) fn left(&self, key: &Key, counter: u64) -> Option<Body> {
+    pub(crate) fn detachment(&self, key: &Key, counter: u64) -> Option<Body> {
         let mut others = self.replica.facts_with_key(self.scope, key);
         let would_count = others.any(|fact| {
-            let said = fact.body.as_ref().map(Attachment::decode);
-            let is_lower = |said: Attachment| precedence(said.counter, fact.origin) < precedence(counter, self.here);
-            said.and_then(Result::ok).is_some_and(is_lower)
+            let attachment = fact.body.as_ref().map(Attachment::decode);
+            let is_lower =
+                |attachment: Attachment| precedence(attachment.counter, fact.origin) < precedence(counter, self.here);
+            attachment.and_then(Result::ok).is_some_and(is_lower)
         });
         let left = would_count.then(|| Detachment { counter }.encode());
         left.and_then(Result::ok)
@@ -48,21 +49,21 @@ impl Own<'_> {
 
     /// The write that detaches an endpoint, or `None` if it is not attached here.
     pub(crate) fn detach(&self, key: &Key) -> Option<FactWrite> {
-        let said = self.replica.fact(self.scope, self.here, key)?.body.as_ref()?;
-        if Detachment::decode(said).is_ok() {
+        let attachment = self.replica.fact(self.scope, self.here, key)?.body.as_ref()?;
+        if Detachment::decode(attachment).is_ok() {
             return None;
         }
-        let said = Attachment::decode(said).ok();
+        let attachment = Attachment::decode(attachment).ok();
         Some(FactWrite {
             key: key.clone(),
-            body: said.and_then(|said| self.left(key, said.counter)),
+            body: attachment.and_then(|attachment| self.detachment(key, attachment.counter)),
         })
     }
 
     /// Finds this host's facts about endpoints that another host won or that were deleted, and detachments that mask no
     /// older attachment any more. An endpoint that is merely unknown is kept, since its object may not have arrived
     /// yet. If the view is partial, `names` lists the endpoints that it covers.
-    pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<Outdated> {
+    pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<OutdatedFact> {
         let facts = self.replica.facts_from(self.scope, self.here);
         let mine = facts.filter(|fact| {
             matches!(
@@ -73,11 +74,11 @@ impl Own<'_> {
         let outdated = mine.filter_map(|fact| {
             let body = match fact.key.name.parse::<Label>() {
                 Ok(endpoint) if names.is_some_and(|names| !names.contains(&endpoint)) => return None,
-                Ok(endpoint) => self.instead(fact, &endpoint, view)?,
+                Ok(endpoint) => self.replacement(fact, &endpoint, view)?,
                 Err(_) => None,
             };
-            Some(Outdated {
-                said: (fact.epoch, fact.seq),
+            Some(OutdatedFact {
+                version: (fact.epoch, fact.seq),
                 deleted: self.is_deleted(&fact.key.name),
                 write: FactWrite {
                     key: fact.key.clone(),
@@ -89,7 +90,7 @@ impl Own<'_> {
     }
 
     /// Whether the fact is still outdated, that is, its deleted endpoint has not been recreated.
-    pub(crate) fn is_still(&self, word: &Outdated) -> bool {
+    pub(crate) fn is_still_outdated(&self, word: &OutdatedFact) -> bool {
         !word.deleted || self.is_deleted(&word.write.key.name)
     }
 
@@ -102,7 +103,7 @@ impl Own<'_> {
     }
 
     /// The new body for a fact: `None` keeps the fact, and `Some(None)` deletes it.
-    fn instead(&self, fact: &Fact, endpoint: &EndpointName, view: Option<&View>) -> Option<Option<Body>> {
+    fn replacement(&self, fact: &Fact, endpoint: &EndpointName, view: Option<&View>) -> Option<Option<Body>> {
         let body = fact.body.as_ref()?;
         match FactKind::of(&fact.key) {
             Some(FactKind::Standby) => return self.is_deleted(endpoint.as_str()).then_some(None),
@@ -110,16 +111,16 @@ impl Own<'_> {
             _ => {}
         }
         if let Ok(left) = Detachment::decode(body) {
-            return self.left(&fact.key, left.counter).is_none().then_some(None);
+            return self.detachment(&fact.key, left.counter).is_none().then_some(None);
         }
-        let said = Attachment::decode(body).ok();
+        let attachment = Attachment::decode(body).ok();
         let seen = view.and_then(|view| view.endpoints.get(endpoint));
-        let is_beaten = seen.zip(said.as_ref()).is_some_and(|(seen, said)| {
+        let is_beaten = seen.zip(attachment.as_ref()).is_some_and(|(seen, attachment)| {
             let winner = seen.attachment.as_ref().filter(|(host, _)| *host != self.here);
-            seen.detached > Some(precedence(said.counter, self.here))
-                || winner.is_some_and(|(_, winner)| winner.counter >= said.counter)
+            seen.detached > Some(precedence(attachment.counter, self.here))
+                || winner.is_some_and(|(_, winner)| winner.counter >= attachment.counter)
         });
-        (self.is_deleted(endpoint.as_str()) || is_beaten).then(|| self.left(&fact.key, said?.counter))
+        (self.is_deleted(endpoint.as_str()) || is_beaten).then(|| self.detachment(&fact.key, attachment?.counter))
     }
 }
 
@@ -166,37 +167,37 @@ mod tests {
                     key,
                     replica: Replica::default(),
                 };
-                host.hears(&made);
+                host.receive(&made);
                 host
             })
         }
 
-        fn own<'a>(&'a self, scope: &'a Scope) -> Own<'a> {
-            Own {
+        fn local_facts<'a>(&'a self, scope: &'a Scope) -> LocalFacts<'a> {
+            LocalFacts {
                 replica: &self.replica,
                 scope,
                 here: self.key.id(),
             }
         }
 
-        fn says(&mut self, write: FactWrite) -> Authored {
+        fn publish(&mut self, write: FactWrite) -> Authored {
             let FactWrite { key, body } = write;
             let write = Write { key, body };
             let made = author::facts(&self.replica, &self.key, &red(), vec![write], Stamp::default())
                 .expect("within the size limit");
-            self.hears(&made);
+            self.receive(&made);
             made
         }
 
-        fn hears(&mut self, made: &Authored) {
+        fn receive(&mut self, made: &Authored) {
             self.replica.merge(&made.batch).expect("no gap");
         }
 
         /// Writes the endpoint's object. `None` deletes it.
-        fn writes(&mut self, body: Option<Body>) {
+        fn write_object(&mut self, body: Option<Body>) {
             let write = Write { key: web(), body };
             let made = author::intents(&self.replica, &self.key, &red(), "alice", vec![write], Stamp::default());
-            self.hears(&made.expect("small"));
+            self.receive(&made.expect("small"));
         }
 
         fn view(&self) -> View {
@@ -205,7 +206,7 @@ mod tests {
         }
 
         /// The host on which web is attached, according to this replica.
-        fn place(&self) -> Option<NodeId> {
+        fn attached_host(&self) -> Option<NodeId> {
             let view = self.view();
             let web = view.endpoints.values().next().expect("the endpoint exists");
             web.attachment.as_ref().map(|(host, _)| *host)
@@ -225,28 +226,28 @@ mod tests {
                 tap,
                 Stamp::default(),
             );
-            let Ok(Next::Say(said)) = next else {
+            let Ok(Next::Publish(attachment)) = next else {
                 panic!("{next:?}");
             };
-            self.says(FactWrite {
+            self.publish(FactWrite {
                 key: Attachment::key(name),
-                body: Some(said.encode().expect("within the size limit")),
+                body: Some(attachment.encode().expect("within the size limit")),
             })
         }
 
         fn detach(&mut self) -> Authored {
             let key = Attachment::key(&"web".parse().expect("a name"));
-            let write = self.own(&red()).detach(&key).expect("attached on this host");
-            self.says(write)
+            let write = self.local_facts(&red()).detach(&key).expect("attached on this host");
+            self.publish(write)
         }
 
         /// Replaces this host's outdated facts, and returns the writes.
-        fn corrects(&mut self) -> Vec<Authored> {
-            let outdated = self.own(&red()).outdated(Some(&self.view()), None);
-            outdated.into_iter().map(|word| self.says(word.write)).collect()
+        fn withdraw_outdated(&mut self) -> Vec<Authored> {
+            let outdated = self.local_facts(&red()).outdated(Some(&self.view()), None);
+            outdated.into_iter().map(|word| self.publish(word.write)).collect()
         }
 
-        fn words(&self) -> usize {
+        fn fact_count(&self) -> usize {
             self.replica.facts(&red()).count()
         }
     }
@@ -254,26 +255,29 @@ mod tests {
     #[test]
     fn partitioned_host_does_not_regain_detached_endpoint() {
         let [mut here, mut away] = Host::two();
-        here.hears(&away.attach());
-        assert_eq!(here.place(), Some(away.key.id()));
+        here.receive(&away.attach());
+        assert_eq!(here.attached_host(), Some(away.key.id()));
         // The other host is partitioned and misses these writes.
         let attached = here.attach();
         let detached = here.detach();
         assert_eq!(
-            (here.place(), here.corrects().len()),
+            (here.attached_host(), here.withdraw_outdated().len()),
             (None, 0),
             "the endpoint stays detached"
         );
-        assert_eq!(away.place(), Some(away.key.id()));
+        assert_eq!(away.attached_host(), Some(away.key.id()));
         // The partition heals.
-        away.hears(&attached);
-        away.hears(&detached);
-        assert_eq!(away.place(), None, "the old attachment has lost");
-        let gone = away.corrects();
-        assert_eq!((gone.len(), away.corrects().len()), (1, 0));
-        here.hears(&gone[0]);
+        away.receive(&attached);
+        away.receive(&detached);
+        assert_eq!(away.attached_host(), None, "the old attachment has lost");
+        let gone = away.withdraw_outdated();
+        assert_eq!((gone.len(), away.withdraw_outdated().len()), (1, 0));
+        here.receive(&gone[0]);
         // No older attachment remains, so the detachment is withdrawn too.
-        assert_eq!((here.corrects().len(), here.words(), here.place()), (1, 0, None));
+        assert_eq!(
+            (here.withdraw_outdated().len(), here.fact_count(), here.attached_host()),
+            (1, 0, None)
+        );
     }
 
     #[test]
@@ -287,11 +291,11 @@ mod tests {
             .body
             .clone();
         here.attach();
-        here.writes(None);
-        let outdated = here.own(&red()).outdated(Some(&here.view()), None);
-        assert!(outdated.len() == 1 && here.own(&red()).is_still(&outdated[0]));
-        here.writes(made);
-        assert!(!here.own(&red()).is_still(&outdated[0]));
+        here.write_object(None);
+        let outdated = here.local_facts(&red()).outdated(Some(&here.view()), None);
+        assert!(outdated.len() == 1 && here.local_facts(&red()).is_still_outdated(&outdated[0]));
+        here.write_object(made);
+        assert!(!here.local_facts(&red()).is_still_outdated(&outdated[0]));
     }
 
     #[test]
@@ -300,25 +304,25 @@ mod tests {
         hosts.sort_by_key(|host| host.key.id());
         let [mut winner, mut loser] = hosts;
         let (first, second) = (winner.attach(), loser.attach());
-        winner.hears(&second);
-        assert_eq!(winner.place(), Some(winner.key.id()));
+        winner.receive(&second);
+        assert_eq!(winner.attached_host(), Some(winner.key.id()));
         let detached = winner.detach();
-        assert_eq!(winner.place(), None);
-        loser.hears(&first);
-        loser.hears(&detached);
-        assert_eq!((loser.place(), loser.corrects().len()), (None, 1));
+        assert_eq!(winner.attached_host(), None);
+        loser.receive(&first);
+        loser.receive(&detached);
+        assert_eq!((loser.attached_host(), loser.withdraw_outdated().len()), (None, 1));
     }
 
     #[test]
     fn reattach_outranks_earlier_detachment() {
         let [mut here, mut away] = Host::two();
-        here.hears(&away.attach());
+        here.receive(&away.attach());
         here.attach();
         here.detach();
         here.attach();
-        assert_eq!(here.place(), Some(here.key.id()));
+        assert_eq!(here.attached_host(), Some(here.key.id()));
         here.detach();
-        assert_eq!(here.place(), None);
+        assert_eq!(here.attached_host(), None);
     }
 
     #[test]
@@ -326,9 +330,9 @@ mod tests {
         let [mut here, _] = Host::two();
         here.attach();
         here.detach();
-        assert_eq!((here.place(), here.words()), (None, 0));
+        assert_eq!((here.attached_host(), here.fact_count()), (None, 0));
         assert!(
-            here.own(&red())
+            here.local_facts(&red())
                 .detach(&Attachment::key(&"web".parse().expect("a name")))
                 .is_none()
         );

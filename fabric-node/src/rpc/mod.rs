@@ -8,8 +8,8 @@ mod wire;
 pub(crate) use self::client::{Client, observe};
 pub(crate) use self::confirm::confirm;
 pub(crate) use self::server::serve;
-#[cfg(test)]
-pub(crate) use self::wire::a_call;
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use self::wire::read_call;
+pub(crate) use self::wire::fuzz_decode;
+#[cfg(test)]
+pub(crate) use self::wire::fuzz_seed;
 pub(crate) use self::wire::{CONNECTIONS_PAGE, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE, decode, encode};

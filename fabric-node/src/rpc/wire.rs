@@ -111,7 +111,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
 
 /// Fuzz target: decodes arbitrary bytes as a request and as a response.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn read_call(bytes: &[u8]) {
+pub(crate) fn fuzz_decode(bytes: &[u8]) {
     let _answer = decode::<Response>(bytes);
     if let Ok(question) = decode::<Request>(bytes) {
         let again = encode(&question).and_then(|bytes| decode(&bytes));
@@ -120,7 +120,7 @@ pub(crate) fn read_call(bytes: &[u8]) {
 }
 
 #[cfg(test)]
-pub(crate) fn a_call() -> Vec<u8> {
+pub(crate) fn fuzz_seed() -> Vec<u8> {
     let millis = 1000;
     let marks = Vec::new();
     encode(&Request::AwaitProgrammed { marks, millis })

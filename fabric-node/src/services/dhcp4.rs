@@ -89,7 +89,7 @@ fn lease(workload: &Workload, wanted: Ipv4Addr) -> Option<(Ipv4Net, Ipv4Addr)> {
     let (address, length) = addresses
         .get_key_value(&wanted.into())
         .or_else(|| addresses.first_key_value())?;
-    match (*address, workload.network.server(*address)?) {
+    match (*address, workload.network.service_address(*address)?) {
         (IpAddr::V4(address), IpAddr::V4(server)) => Some((Ipv4Net::new(address, *length).ok()?, server)),
         _ => None,
     }
@@ -143,7 +143,7 @@ impl Reply {
         self.add(ipv4(&workload.resolvers()).map(DhcpOption::DomainNameServer));
         self.add(ipv4(&dhcp.ntp_servers).map(DhcpOption::NtpServers));
         self.add(DhcpOption::Hostname(workload.name.to_string()));
-        if let Some(zone) = workload.network.search() {
+        if let Some(zone) = workload.network.search_domain() {
             self.add(DhcpOption::DomainName(zone.into()));
             self.add(
                 Name::from_ascii(zone)

@@ -149,7 +149,10 @@ fn configuration(workload: &Workload, dhcp: &Dhcp) -> Vec<DhcpOption> {
             .filter(|it| !it.is_empty())
             .map(DhcpOption::DomainNameServers),
     );
-    let search = workload.network.search().and_then(|zone| Name::from_ascii(zone).ok());
+    let search = workload
+        .network
+        .search_domain()
+        .and_then(|zone| Name::from_ascii(zone).ok());
     options.extend(search.map(|name| DhcpOption::DomainSearchList(vec![name])));
     let sntp = octets(dhcp.ntp_servers.iter(), IpAddr::is_ipv6);
     options.extend((!sntp.is_empty()).then(|| untyped(SNTP_SERVERS, sntp)));

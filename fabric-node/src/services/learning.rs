@@ -25,7 +25,7 @@ use crate::rpc;
 /// The shortest time between two facts of one endpoint.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for other hosts to apply a learned address before the dropped frames are replayed.
-const CONFIRM_MAX: Duration = Duration::from_millis(500);
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to ignore an address after the endpoint announced it and was not granted it.
 const HOLD_DOWN: Duration = Duration::from_secs(2);
 /// Queue length per endpoint, in frames.
@@ -181,7 +181,7 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
         &local.context,
         &marks,
         &local.context.hosts(&workload.domain),
-        Instant::now() + CONFIRM_MAX,
+        Instant::now() + CONFIRM_TIMEOUT,
     )
     .await;
     Ok(())
@@ -192,8 +192,8 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
 fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
     let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
     let mac = Mac::try_from(octets).ok()?;
-    let address =
-        sender_address(frame).filter(|it| workload.network.server(*it).is_some() && !port.addresses.contains_key(it));
+    let address = sender_address(frame)
+        .filter(|it| workload.network.service_address(*it).is_some() && !port.addresses.contains_key(it));
     let permitted = if mac == port.mac {
         address.is_some()
     } else {
@@ -223,7 +223,7 @@ fn solicitation(workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
         LaxNetSlice::Arp(_) => return None,
     };
     let mac = workload.network.mac;
-    match (workload.network.server(target)?, target) {
+    match (workload.network.service_address(target)?, target) {
         (IpAddr::V4(router), IpAddr::V4(target)) => Some(arp_request(mac, router, target)),
         (IpAddr::V6(router), IpAddr::V6(target)) => {
             let [.., a, b, c] = target.octets();

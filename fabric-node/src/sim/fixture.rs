@@ -35,7 +35,7 @@ impl Writer {
     }
 
     /// Writes the network `lan` with this subnet, or deletes it if there is none.
-    pub(crate) fn writes(&mut self, millis: u64, subnet: Option<&str>) -> Signed<Intent> {
+    pub(crate) fn write_lan(&mut self, millis: u64, subnet: Option<&str>) -> Signed<Intent> {
         let body = subnet.map(|subnet| {
             let text = format!("{{kind: Network, domain: red, name: lan, spec: {{subnets: [{subnet}], vni: 7}}}}");
             manifest::parse("test", &text)
@@ -61,13 +61,13 @@ impl Writer {
     }
 
     /// Signs an arbitrary intent as this writer.
-    pub(crate) fn signs(&self, mut intent: Intent) -> Signed<Intent> {
+    pub(crate) fn sign(&self, mut intent: Intent) -> Signed<Intent> {
         intent.dot.writer = self.key.id();
         Signed::sign(intent, &self.key).expect("within the size limit")
     }
 
     /// Merges a version from another writer.
-    pub(crate) fn hears(&mut self, version: &Signed<Intent>) {
+    pub(crate) fn receive(&mut self, version: &Signed<Intent>) {
         let batch =
             membership::batch::IntentBatch::new(red(), vec![version.clone()]).expect("the version is in domain red");
         self.replica.merge(&Batch::Intents(batch)).expect("no gap in objects");

@@ -8,7 +8,7 @@ use crate::api::types::{Path, Peer};
 const SHOWN: usize = 10;
 
 /// The peers with the worst paths: those that are down first, then by loss, then by RTT. Unprobed paths come last.
-pub(crate) fn worst(peers: &[Peer]) -> Vec<Peer> {
+pub(crate) fn worst_paths(peers: &[Peer]) -> Vec<Peer> {
     let mut order: Vec<&Peer> = peers.iter().collect();
     order.sort_by_key(|peer| {
         let path = match peer.path {
@@ -51,7 +51,7 @@ mod tests {
             peer("lossy", Path::Up, Some(3), Some(90)),
             peer("down", Path::Down, Some(100), None),
         ]);
-        let names: Vec<String> = worst(&peers).into_iter().map(|peer| peer.name).collect();
+        let names: Vec<String> = worst_paths(&peers).into_iter().map(|peer| peer.name).collect();
         assert_eq!(names[..4], ["down", "lossy", "slow", "good-0"]);
         assert_eq!(names.len(), SHOWN);
         assert!(!names.iter().any(|name| name == "unknown"));

@@ -11,20 +11,20 @@ use super::sources::StatusSources;
 use crate::api::types::Alarm;
 use crate::api::types::error::ApiError;
 use crate::api::types::quarantine::{Quarantined, Released, Suspect};
-use crate::display::{called, rfc3339};
+use crate::display::{node_names, rfc3339};
 use crate::reconcile::quarantine::Entry;
 
 /// The number of recent writes that are listed as suspects.
-const NAMED_MAX: usize = 5;
+const SUSPECTS_MAX: usize = 5;
 
 /// The quarantined domains.
 pub(crate) fn list(sources: &StatusSources) -> Vec<Quarantined> {
-    let held = sources.quarantine.held();
+    let held = sources.quarantine.list();
     if held.is_empty() {
         return Vec::new();
     }
-    let names = sources.sight.names();
-    let told = |(domain, entry): (DomainName, Entry)| Quarantined {
+    let names = sources.views.node_names();
+    let to_api = |(domain, entry): (DomainName, Entry)| Quarantined {
         written_last: sources
             .membership
             .read(|replica| written_last(replica, &domain, &names)),
@@ -37,7 +37,7 @@ pub(crate) fn list(sources: &StatusSources) -> Vec<Quarantined> {
         why: entry.why,
         digest: entry.root,
     };
-    held.into_iter().map(told).collect()
+    held.into_iter().map(to_api).collect()
 }
 
 /// Releases a domain from quarantine, so that it is processed again.
@@ -84,7 +84,7 @@ fn written_last(replica: &Replica, domain: &DomainName, names: &BTreeMap<NodeId,
     let mut latest: BTreeMap<_, _> = BTreeMap::new();
     for (key, version) in objects.flat_map(|(key, held)| held.all().map(move |version| (key, version))) {
         latest.insert((version.stamp, version.dot), (key, version));
-        if latest.len() > NAMED_MAX {
+        if latest.len() > SUSPECTS_MAX {
             latest.pop_first();
         }
     }
@@ -93,7 +93,7 @@ fn written_last(replica: &Replica, domain: &DomainName, names: &BTreeMap<NodeId,
         name: key.name.to_string(),
         stamp: rfc3339(version.stamp),
         author: version.author.to_string(),
-        node_name: called(&[version.dot.writer], names).concat(),
+        node_name: node_names(&[version.dot.writer], names).concat(),
     };
     latest.into_values().rev().map(named).collect()
 }
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn alarm_names_the_last_write() {
         let mut writer = Writer::new();
-        let first = writer.writes(1_000, Some("10.0.0.0/24"));
-        let last = writer.writes(2_000, Some("10.0.1.0/24"));
+        let first = writer.write_lan(1_000, Some("10.0.0.0/24"));
+        let last = writer.write_lan(2_000, Some("10.0.1.0/24"));
         assert_ne!(first.digest(), last.digest());
         let domain: DomainName = "red".parse().expect("a name");
         let suspects = written_last(&writer.replica, &domain, &BTreeMap::new());

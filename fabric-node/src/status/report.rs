@@ -11,55 +11,55 @@ use overlay::cluster::Cluster;
 use overlay::forwarding;
 use overlay::forwarding::ConditionReason;
 
-use super::path_ranking::worst;
+use super::path_ranking::worst_paths;
 use super::quarantined;
 use super::sources::StatusSources;
-use super::unknown::Unknown;
+use super::unknown::UnknownRecords;
 use crate::api::types::{
     Alarm, Audit, ClusterStatus, Condition, Connections, DatapathStatus, Device, Direction, DomainStatus, Drop, Hook,
     Loss, LostPeer, NodeStatus, Path, Peer, PeerCounts, PeerState, SelfTest, Status, Underlay,
 };
-use crate::display::{called, state};
-use crate::reconcile::applied::{Force, InForce};
-use crate::reconcile::initial_sync::TAKE_OVER_WITHOUT;
-use crate::reconcile::views::Sight;
-use crate::reconcile::waiting;
+use crate::display::{node_names, peer_state};
+use crate::reconcile::applied::{AppliedDomain, AppliedState};
+use crate::reconcile::initial_sync::CUTOVER_TIMEOUT;
+use crate::reconcile::views::ViewReader;
+use crate::reconcile::waiting_ports;
 use crate::wallclock;
 
 /// A hitless upgrade whose cutover is pending for this long raises an alarm.
-const TAKE_OVER_MAX: Duration = Duration::from_secs(30);
+const CUTOVER_ALARM_DELAY: Duration = Duration::from_secs(30);
 
 /// The use of a conntrack quota that raises an alarm.
 const PRESSURE_PERCENT: u8 = 80;
 
 /// Builds the response to `GET /v1/status`.
 pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits: Vec<AuditCount>) -> Status {
-    let force = sources.reconcile.force().borrow().clone();
+    let applied = sources.reconcile.applied().borrow().clone();
     let membership = &sources.membership;
     let cluster = membership.cluster();
     let domains = sources
-        .sight
+        .views
         .domains()
         .into_iter()
-        .filter_map(|name| domain(&sources.sight, &force, &name));
+        .filter_map(|name| domain(&sources.views, &applied, &name));
     let peers = all_peers(sources);
     let (waits, pressure) = (
         datapath.waits,
         datapath.fullest_quota.as_ref().and_then(conntrack_pressure),
     );
-    let unknown = membership.read(Unknown::of);
+    let unknown = membership.read(UnknownRecords::scan);
     Status {
         node: node_status(sources),
         cluster: ClusterStatus {
             id: cluster.id.to_string(),
             name: cluster.name.to_string(),
             anchors: cluster.anchors.nodes.iter().map(ToString::to_string).collect(),
-            anchor_names: called(&cluster.anchors.nodes, &sources.sight.names()),
-            digest: sources.sight.root(&Scope::System).to_string(),
+            anchor_names: node_names(&cluster.anchors.nodes, &sources.views.node_names()),
+            digest: sources.views.root(&Scope::System).to_string(),
         },
         peers: counts(&peers),
-        lost_peers: lost(&peers),
-        paths: worst(&peers),
+        lost_peers: lost_peers(&peers),
+        paths: worst_paths(&peers),
         domains: domains.collect(),
         datapath: datapath_status(datapath),
         audits: audits.into_iter().map(audit).collect(),
@@ -67,10 +67,10 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .alarms()
             .into_iter()
             .map(of_membership)
-            .chain(alarms(&force))
+            .chain(alarms(&applied))
             .chain(pressure)
-            .chain(waits.and_then(|waits| succession(waits, &force)))
-            .chain(clashes(&sources.sight.cluster()))
+            .chain(waits.and_then(|waits| cutover_alarm(waits, &applied)))
+            .chain(clash_alarms(&sources.views.cluster()))
             .chain(unknown.alarm())
             .chain(quarantined::alarms(sources))
             .chain(sources.discovery.borrow().clone())
@@ -94,7 +94,7 @@ fn node_status(sources: &StatusSources) -> NodeStatus {
         .chain(addresses.ipv6.map(|ip| ip.to_string()));
     NodeStatus {
         id: sources.membership.id().to_string(),
-        name: sources.sight.name(),
+        name: sources.views.node_name(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         addresses: addresses.advertise.iter().map(ToString::to_string).collect(),
         tunnel: tunnel.collect(),
@@ -117,7 +117,7 @@ fn peers(here: NodeId, members: Vec<Member>, paths: &BTreeMap<NodeId, PathState>
         Peer {
             id: member.id.to_string(),
             name: member.record.name.to_string(),
-            state: state(member.liveness),
+            state: peer_state(member.liveness),
             addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
             rtt_us: known.rtt.or(member.rtt).and_then(micros),
             path: path(known.verdict),
@@ -144,7 +144,7 @@ fn path(verdict: PathVerdict) -> Path {
 }
 
 /// Classifies the peers with a failure. Gossip shows whether the daemon is up, and probes whether the path is.
-fn lost(peers: &[Peer]) -> Vec<LostPeer> {
+fn lost_peers(peers: &[Peer]) -> Vec<LostPeer> {
     let what = |peer: &Peer| match (peer.state, peer.path) {
         (PeerState::Dead, Path::Up) => Some(Loss::DaemonGone),
         (PeerState::Dead, Path::Down) => Some(Loss::HostGone),
@@ -174,11 +174,11 @@ fn counts(peers: &[Peer]) -> PeerCounts {
 }
 
 /// Returns `None` for a deleted domain.
-fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Option<DomainStatus> {
-    let seen = sight.read(name);
+fn domain(view_reader: &ViewReader, applied: &AppliedState, name: &overlay::name::DomainName) -> Option<DomainStatus> {
+    let seen = view_reader.read(name);
     let view = seen.view?;
-    let in_force = force.domains.get(name);
-    let here = in_force.map_or(0, |it| it.ports.len() - waiting(it).len());
+    let applied_domain = applied.domains.get(name);
+    let here = applied_domain.map_or(0, |it| it.ports.len() - waiting_ports(it).len());
     Some(DomainStatus {
         name: name.to_string(),
         networks: view.networks.len(),
@@ -189,16 +189,16 @@ fn domain(sight: &Sight, force: &Force, name: &overlay::name::DomainName) -> Opt
             .filter(|endpoint| endpoint.attachment.is_some())
             .count(),
         here,
-        programmed: in_force.is_some_and(|it| it.root == seen.root) && !force.failures.contains_key(name),
+        programmed: applied_domain.is_some_and(|it| it.root == seen.root) && !applied.failures.contains_key(name),
         digest: seen.root.to_string(),
-        conditions: in_force.map(conditions).unwrap_or_default(),
+        conditions: applied_domain.map(conditions).unwrap_or_default(),
     })
 }
 
 /// The conditions of all objects of a domain, plus one for each endpoint whose interface is missing or unusable.
 /// `NotAttached` is shown only on the endpoint itself, because it is normal before the workload starts.
-fn conditions(in_force: &InForce) -> Vec<Condition> {
-    let objects = in_force.conditions.iter().flat_map(|((kind, name), conditions)| {
+fn conditions(applied_domain: &AppliedDomain) -> Vec<Condition> {
+    let objects = applied_domain.conditions.iter().flat_map(|((kind, name), conditions)| {
         let notable = conditions
             .iter()
             .filter(|condition| !condition.is(ConditionReason::NotAttached));
@@ -207,7 +207,7 @@ fn conditions(in_force: &InForce) -> Vec<Condition> {
             message: format!("{kind} {name}: {}", condition.message),
         })
     });
-    let ports = waiting(in_force)
+    let ports = waiting_ports(applied_domain)
         .into_iter()
         .map(|(endpoint, why)| Condition::new(ConditionReason::PortWaiting, format!("Endpoint {endpoint}: {why}")));
     objects.chain(ports).collect()
@@ -283,12 +283,12 @@ fn of_membership(alarm: membership::service::Alarm) -> Alarm {
     }
 }
 
-fn alarms(force: &Force) -> Vec<Alarm> {
-    let vtep = force.vtep.iter().map(|why| Alarm {
+fn alarms(applied: &AppliedState) -> Vec<Alarm> {
+    let vtep = applied.vtep_error.iter().map(|why| Alarm {
         name: "tunnel-address".to_owned(),
         message: format!("this host cannot publish its tunnel addresses: {why}"),
     });
-    let domains = force.failures.iter().map(|(domain, why)| Alarm {
+    let domains = applied.failures.iter().map(|(domain, why)| Alarm {
         name: "not-programmed".to_owned(),
         message: format!("domain {domain} could not be programmed here and will be retried: {why}"),
     });
@@ -315,16 +315,16 @@ fn conntrack_pressure(quota: &QuotaUse) -> Option<Alarm> {
 }
 
 /// The alarm for a hitless upgrade whose cutover is overdue.
-fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
-    if waits < TAKE_OVER_MAX {
+fn cutover_alarm(waits: Duration, applied: &AppliedState) -> Option<Alarm> {
+    if waits < CUTOVER_ALARM_DELAY {
         return None;
     }
-    let why = match (&force.take_over, force.unapplied.first()) {
+    let why = match (&applied.cutover_error, applied.unapplied.first()) {
         (Some(why), _) => why.clone(),
         (None, Some(domain)) => format!(
             "domain {domain} could not be programmed here (not-programmed); after {} s the upgrade completes without \
              it and its traffic stops on this host, unless no domain can be programmed",
-            TAKE_OVER_WITHOUT.as_secs()
+            CUTOVER_TIMEOUT.as_secs()
         ),
         (None, None) => "domains are being applied".to_owned(),
     };
@@ -339,7 +339,7 @@ fn succession(waits: Duration, force: &Force) -> Option<Alarm> {
 }
 
 /// Alarms for hosts whose tunnel address belongs to another host.
-fn clashes(cluster: &Cluster) -> Vec<Alarm> {
+fn clash_alarms(cluster: &Cluster) -> Vec<Alarm> {
     // Include the node ID: both may be the same host, reinstalled under the same name.
     let called = |node: &NodeId| match cluster.names.get(node) {
         Some(name) => format!("{name} ({node})"),
@@ -450,7 +450,7 @@ mod tests {
             };
             let paths = [(NodeId::of_key(&[2; 32]), state)].into();
             let peers = peers(here, vec![member(2, "b", liveness, None)], &paths, Duration::ZERO);
-            lost(&peers).first().map(|lost| lost.what)
+            lost_peers(&peers).first().map(|lost| lost.what)
         };
         for (liveness, verdict, expected) in [
             (Liveness::Dead, PathVerdict::Up, Some(Loss::DaemonGone)),
@@ -469,12 +469,12 @@ mod tests {
     fn duplicate_tunnel_address_raises_an_alarm() {
         let (old, young) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
         let mut cluster = Cluster::default();
-        assert_eq!(clashes(&cluster), []);
+        assert_eq!(clash_alarms(&cluster), []);
         cluster.names.insert(old, "fab1".parse().expect("a label"));
         cluster
             .clashes
             .insert(young, ("192.0.2.1".parse().expect("an address"), old));
-        let alarms = clashes(&cluster);
+        let alarms = clash_alarms(&cluster);
         assert_eq!(alarms[0].name, "tunnel-address-clash");
         let message = &alarms[0].message;
         assert!(message.contains("192.0.2.1") && message.contains("fab1 ("), "{message}");
@@ -486,16 +486,19 @@ mod tests {
 
     #[test]
     fn overdue_cutover_raises_an_alarm_with_the_cause() {
-        let mut force = Force::default();
-        let said = |waits, force: &Force| succession(Duration::from_secs(waits), force).map(|alarm| alarm.message);
-        assert_eq!(said(29, &force), None);
+        let mut applied = AppliedState::default();
+        let alarm_text = |waits, applied: &AppliedState| {
+            cutover_alarm(Duration::from_secs(waits), applied).map(|alarm| alarm.message)
+        };
+        assert_eq!(alarm_text(29, &applied), None);
         assert!(
-            said(30, &force).is_some_and(|message| message.contains("for 30 s") && message.contains("being applied"))
+            alarm_text(30, &applied)
+                .is_some_and(|message| message.contains("for 30 s") && message.contains("being applied"))
         );
-        force.unapplied.insert("red".parse().expect("a label"));
-        assert!(said(31, &force).is_some_and(|message| message.contains("domain red")));
-        force.take_over = Some("no room".to_owned());
-        assert!(said(32, &force).is_some_and(|message| message.ends_with("no room")));
+        applied.unapplied.insert("red".parse().expect("a label"));
+        assert!(alarm_text(31, &applied).is_some_and(|message| message.contains("domain red")));
+        applied.cutover_error = Some("no room".to_owned());
+        assert!(alarm_text(32, &applied).is_some_and(|message| message.ends_with("no room")));
     }
 
     #[test]

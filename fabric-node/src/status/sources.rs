@@ -12,13 +12,13 @@ use crate::config::resolve::Addresses;
 use crate::reconcile::Handle;
 use crate::reconcile::paths::Paths;
 use crate::reconcile::quarantine::Quarantine;
-use crate::reconcile::views::Sight;
+use crate::reconcile::views::ViewReader;
 
 /// Handles to the parts of the daemon that the report reads.
 #[derive(Debug)]
 pub(crate) struct StatusSources {
     pub(crate) membership: Membership,
-    pub(crate) sight: Sight,
+    pub(crate) views: ViewReader,
     pub(crate) reconcile: Handle,
     pub(crate) paths: Paths,
     pub(crate) addresses: Addresses,

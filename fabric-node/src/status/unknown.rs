@@ -28,11 +28,11 @@ const NAME_MAX: usize = 40;
 
 /// The number of unreadable records of each kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Unknown(BTreeMap<String, usize>);
+pub(crate) struct UnknownRecords(BTreeMap<String, usize>);
 
-impl Unknown {
+impl UnknownRecords {
     /// Scans all records of the replica.
-    pub(crate) fn of(replica: &Replica) -> Self {
+    pub(crate) fn scan(replica: &Replica) -> Self {
         let mut found = Self::default();
         for scope in replica.scopes() {
             for fact in replica.facts(scope) {
@@ -153,7 +153,7 @@ mod tests {
         ] {
             replica.merge(&made).expect("merged");
         }
-        let unknown = Unknown::of(&replica);
+        let unknown = UnknownRecords::scan(&replica);
         assert_eq!(unknown.count(), 4);
         let alarm = unknown.alarm().expect("an alarm");
         assert_eq!(alarm.name, "unknown-kinds");
@@ -164,12 +164,12 @@ mod tests {
             "{}",
             alarm.message
         );
-        assert_eq!(Unknown::of(&Replica::default()).alarm(), None);
+        assert_eq!(UnknownRecords::scan(&Replica::default()).alarm(), None);
     }
 
     #[test]
     fn alarm_length_is_bounded() {
-        let mut unknown = Unknown::default();
+        let mut unknown = UnknownRecords::default();
         for n in 0..1_000 {
             unknown.add(&format!("{n} {}", "x".repeat(100)));
         }

@@ -69,7 +69,12 @@ async fn raw_requests_get_expected_status_and_error_code() {
         )
         .await;
     assert!(line.contains("200"), "{line}");
-    assert!(daemon.asked().iter().any(|asked| asked.contains("[\"kind: Domain\"]")));
+    assert!(
+        daemon
+            .take_requests()
+            .iter()
+            .any(|asked| asked.contains("[\"kind: Domain\"]"))
+    );
 }
 
 #[tokio::test]

@@ -71,20 +71,20 @@ pub(super) async fn check(
         .ok()
         .and_then(|it| serde_json::from_slice(&it).ok());
     let mut json = json.unwrap_or_default();
-    conceal(&mut json, &author);
+    redact_other_domains(&mut json, &author);
     head.headers.remove(CONTENT_LENGTH);
     Ok(Response::from_parts(head, Body::from(json.to_string())))
 }
 
 /// Removes list items of other domains, and the names of other domains from conditions.
-fn conceal(json: &mut Value, author: &Author) {
+fn redact_other_domains(json: &mut Value, author: &Author) {
     match json {
         Value::Array(items) => {
             items.retain(|it| {
                 it.get("domain")
                     .is_none_or(|domain| author.check(domain.as_str().unwrap_or_default(), false).is_ok())
             });
-            items.iter_mut().for_each(|it| conceal(it, author));
+            items.iter_mut().for_each(|it| redact_other_domains(it, author));
         }
         Value::Object(fields) => {
             let reason = fields.get("reason").and_then(Value::as_str);
@@ -93,7 +93,7 @@ fn conceal(json: &mut Value, author: &Author) {
             {
                 *message = redacted.into();
             }
-            fields.values_mut().for_each(|it| conceal(it, author));
+            fields.values_mut().for_each(|it| redact_other_domains(it, author));
         }
         _ => {}
     }

@@ -5,14 +5,14 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::{Answer, Content, Daemon, Parts};
+use super::{Daemon, JsonResult, PathParams, RequestBody};
 use crate::api::backend::Author;
 use crate::api::types::anchors::{AnchorRequest, Anchors};
 use crate::api::types::error::{ApiError, Code};
 
 /// Lists the anchors, as known to this node.
 #[utoipa::path(get, path = "/v1/anchors", responses((status = 200, body = Anchors)))]
-pub(super) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
+pub(super) async fn list(State(daemon): Daemon) -> JsonResult<Anchors> {
     daemon.anchors().await.map(Json)
 }
 
@@ -23,9 +23,9 @@ pub(super) async fn list(State(daemon): Daemon) -> Answer<Anchors> {
 pub(super) async fn add(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<Anchors> {
-    only_here(&author)?;
+    body: RequestBody,
+) -> JsonResult<Anchors> {
+    require_local_user(&author)?;
     let AnchorRequest { node } = body.json()?;
     daemon.add_anchor(&author, &node).await.map(Json)
 }
@@ -37,13 +37,13 @@ pub(super) async fn add(
 pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(node): Parts<String>,
-) -> Answer<Anchors> {
-    only_here(&author)?;
+    PathParams(node): PathParams<String>,
+) -> JsonResult<Anchors> {
+    require_local_user(&author)?;
     daemon.drop_anchor(&author, &node).await.map(Json)
 }
 
-pub(super) fn only_here(author: &Author) -> Result<(), ApiError> {
+pub(super) fn require_local_user(author: &Author) -> Result<(), ApiError> {
     if !matches!(author, Author::Local(_)) {
         let message = "cluster membership can be changed over the unix socket of an anchor only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));

@@ -5,15 +5,15 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::anchors::only_here;
-use super::{Answer, Content, Daemon};
+use super::anchors::require_local_user;
+use super::{Daemon, JsonResult, RequestBody};
 use crate::api::backend::Author;
 use crate::api::types::ca::{Ca, CaRotate};
 use crate::api::types::error::ApiError;
 
 /// Lists the root certificates that this node trusts, and how many nodes have a certificate from each.
 #[utoipa::path(get, path = "/v1/ca", responses((status = 200, body = Ca)))]
-pub(super) async fn show(State(daemon): Daemon) -> Answer<Ca> {
+pub(super) async fn show(State(daemon): Daemon) -> JsonResult<Ca> {
     daemon.ca().await.map(Json)
 }
 
@@ -25,8 +25,8 @@ pub(super) async fn show(State(daemon): Daemon) -> Answer<Ca> {
 pub(super) async fn rotate(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<Ca> {
-    only_here(&author)?;
+    body: RequestBody,
+) -> JsonResult<Ca> {
+    require_local_user(&author)?;
     daemon.rotate_ca(&author, body.json()?).await.map(Json)
 }

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, Uri};
 
-use super::{Answer, Content, Daemon, Parts, kind_of, label, query};
+use super::{Daemon, JsonResult, PathParams, RequestBody, kind_of, label, query};
 use crate::api::backend::Author;
 use crate::api::types::changes::{Conflicts, ConflictsQuery, Resolve, Resolved};
 use crate::api::types::error::ApiError;
@@ -12,7 +12,7 @@ use crate::api::types::version::Precondition;
 
 /// Lists unresolved conflicts between concurrent writes, and the discarded writes of removed nodes.
 #[utoipa::path(get, path = "/v1/conflicts", params(ConflictsQuery), responses((status = 200, body = Conflicts)))]
-pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
+pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> JsonResult<Conflicts> {
     let ask: ConflictsQuery = query(&uri)?;
     let domain = ask.domain.as_deref().map(label).transpose()?;
     daemon.conflicts(domain.as_ref()).await.map(Json)
@@ -29,10 +29,10 @@ pub(super) async fn list(State(daemon): Daemon, uri: Uri) -> Answer<Conflicts> {
 pub(super) async fn resolve(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, kind, name)): Parts<(String, String, String)>,
+    PathParams((domain, kind, name)): PathParams<(String, String, String)>,
     headers: HeaderMap,
-    body: Content,
-) -> Answer<Resolved> {
+    body: RequestBody,
+) -> JsonResult<Resolved> {
     let (kind, domain, name) = (kind_of(&kind)?, label(&domain)?, label(&name)?);
     let only_if = Precondition::of(&headers)?;
     let Resolve { take } = body.json()?;

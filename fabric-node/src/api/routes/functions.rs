@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::{Answer, Content, Daemon, Parts, label};
+use super::{Daemon, JsonResult, PathParams, RequestBody, label};
 use crate::api::backend::Author;
 use crate::api::types::chain::Push;
 use crate::api::types::error::{ApiError, Code};
@@ -15,14 +15,14 @@ use crate::api::types::{Applied, Function, FunctionLoad, FunctionRemoved};
 pub(super) async fn push(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<Applied> {
+    body: RequestBody,
+) -> JsonResult<Applied> {
     daemon.push(&author, body.json()?).await.map(Json)
 }
 
 /// The functions on this host. Deprecated: use a Chain.
 #[utoipa::path(get, path = "/v1/functions", responses((status = 200, body = [Function])))]
-pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
+pub(super) async fn list(State(daemon): Daemon) -> JsonResult<Vec<Function>> {
     daemon.functions().await.map(Json)
 }
 
@@ -33,9 +33,9 @@ pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Function>> {
 pub(super) async fn load(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<Function> {
-    only_here(&author)?;
+    body: RequestBody,
+) -> JsonResult<Function> {
+    require_local_user(&author)?;
     daemon.load_function(&author, body.json()?).await.map(Json)
 }
 
@@ -46,14 +46,14 @@ pub(super) async fn load(
 pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, name)): Parts<(String, String)>,
-) -> Answer<FunctionRemoved> {
-    only_here(&author)?;
+    PathParams((domain, name)): PathParams<(String, String)>,
+) -> JsonResult<FunctionRemoved> {
+    require_local_user(&author)?;
     let (domain, name) = (label(&domain)?, label(&name)?);
     daemon.remove_function(&author, &domain, &name).await.map(Json)
 }
 
-fn only_here(author: &Author) -> Result<(), ApiError> {
+fn require_local_user(author: &Author) -> Result<(), ApiError> {
     if !matches!(author, Author::Local(_)) {
         let message = "functions are loaded and removed over the unix socket of their host only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));

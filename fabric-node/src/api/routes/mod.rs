@@ -45,33 +45,33 @@ use super::types::{
 /// writes that wait for other hosts.
 const CONCURRENT_MAX: usize = 64;
 /// How long a request may wait for a concurrency permit.
-const TURN_MAX: Duration = Duration::from_secs(10);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving a body. The body is read before a permit is taken, so a slow client delays only itself.
-const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for handling one request.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// utoipa takes the name `Object` for its own free-form schema.
 type StoredObject = Object;
 pub(super) type Daemon = State<Arc<dyn Backend>>;
-pub(super) type Answer<T> = Result<Json<T>, ApiError>;
+pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
 
 /// The concurrency limits and the running writes.
 #[derive(Debug, Clone)]
-struct Work {
-    looks: Arc<Semaphore>,
-    changes: Arc<Semaphore>,
+struct RequestLimits {
+    reads: Arc<Semaphore>,
+    writes: Arc<Semaphore>,
     /// Write requests in progress.
-    begun: TaskTracker,
+    running_writes: TaskTracker,
 }
 
 /// Builds the API's router. Requests carry their [`Author`] as connection info. `changes` tracks the writes in
 /// progress, so that shutdown can wait for them.
 pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
-    let work = Work {
-        looks: Arc::new(Semaphore::new(CONCURRENT_MAX)),
-        changes: Arc::new(Semaphore::new(CONCURRENT_MAX)),
-        begun: changes,
+    let work = RequestLimits {
+        reads: Arc::new(Semaphore::new(CONCURRENT_MAX)),
+        writes: Arc::new(Semaphore::new(CONCURRENT_MAX)),
+        running_writes: changes,
     };
     Router::new()
         .route("/v1/status", get(status))
@@ -121,27 +121,27 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route_layer(middleware::from_fn_with_state(backend.clone(), access::check))
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
-        // `limited` buffers the body and enforces its size limit before any handler runs.
+        // `enforce_limits` buffers the body and enforces its size limit before any handler runs.
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(work, limited))
+        .layer(middleware::from_fn_with_state(work, enforce_limits))
         .with_state(backend)
 }
 
 /// The content type of `/metrics`.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-async fn limited(State(work): State<Work>, request: Request, next: Next) -> Response {
-    let request = match tokio::time::timeout(BODY_TIME_MAX, whole(request)).await {
+async fn enforce_limits(State(work): State<RequestLimits>, request: Request, next: Next) -> Response {
+    let request = match tokio::time::timeout(BODY_TIMEOUT, buffer_body(request)).await {
         Ok(Ok(request)) => request,
         Ok(Err(refusal)) => return refusal.into_response(),
         Err(_) => {
-            let message = format!("the body did not arrive within {} s", BODY_TIME_MAX.as_secs());
+            let message = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
             return ApiError::bad_request(message).into_response();
         }
     };
-    let only_looks = request.method().is_safe();
-    let places = if only_looks { work.looks } else { work.changes };
-    let Ok(Ok(place)) = tokio::time::timeout(TURN_MAX, places.acquire_owned()).await else {
+    let read_only = request.method().is_safe();
+    let places = if read_only { work.reads } else { work.writes };
+    let Ok(Ok(place)) = tokio::time::timeout(PERMIT_TIMEOUT, places.acquire_owned()).await else {
         return ApiError::try_again("the daemon is working on too many requests").into_response();
     };
     let answered = async move {
@@ -151,22 +151,22 @@ async fn limited(State(work): State<Work>, request: Request, next: Next) -> Resp
     };
     // A write runs to completion even if its client disconnects, so that it is never left half done.
     let response = async {
-        match only_looks {
+        match read_only {
             true => Ok(answered.await),
-            false => work.begun.spawn(answered).await,
+            false => work.running_writes.spawn(answered).await,
         }
     };
-    match tokio::time::timeout(TIME_MAX, response).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => {
             ApiError::internal("internal error while handling this request; see the daemon's log").into_response()
         }
-        Err(_) => ApiError::try_again(format!("not done within {} s", TIME_MAX.as_secs())).into_response(),
+        Err(_) => ApiError::try_again(format!("not done within {} s", REQUEST_TIMEOUT.as_secs())).into_response(),
     }
 }
 
 /// Buffers a request's body, up to the size limit.
-async fn whole(request: Request) -> Result<Request, ApiError> {
+async fn buffer_body(request: Request) -> Result<Request, ApiError> {
     let too_large = || {
         let message = format!("the body is larger than {BODY_MAX} bytes; apply it in parts");
         ApiError::new(Code::TooLarge, message)
@@ -198,25 +198,25 @@ async fn no_such_method(uri: Uri) -> Response {
 
 /// The status of this node, its cluster and its datapath.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
-pub(super) async fn status(State(daemon): Daemon) -> Answer<Status> {
+pub(super) async fn status(State(daemon): Daemon) -> JsonResult<Status> {
     daemon.status().await.map(Json)
 }
 
 /// The ID and name of this node. Much cheaper than its status.
 #[utoipa::path(get, path = "/v1/node", responses((status = 200, body = NodeIdentity)))]
-pub(super) async fn identity(State(daemon): Daemon) -> Answer<NodeIdentity> {
+pub(super) async fn identity(State(daemon): Daemon) -> JsonResult<NodeIdentity> {
     daemon.identity().await.map(Json)
 }
 
 /// The other nodes of the cluster.
 #[utoipa::path(get, path = "/v1/peers", responses((status = 200, body = [Peer])))]
-pub(super) async fn peers(State(daemon): Daemon) -> Answer<Vec<Peer>> {
+pub(super) async fn peers(State(daemon): Daemon) -> JsonResult<Vec<Peer>> {
     daemon.peers().await.map(Json)
 }
 
 /// Counters of dropped packets on this node.
 #[utoipa::path(get, path = "/v1/drops", responses((status = 200, body = [Drop])))]
-pub(super) async fn drops(State(daemon): Daemon) -> Answer<Vec<Drop>> {
+pub(super) async fn drops(State(daemon): Daemon) -> JsonResult<Vec<Drop>> {
     daemon.drops().await.map(Json)
 }
 
@@ -237,13 +237,13 @@ pub(super) async fn list_kinds() -> Json<Vec<KindInfo>> {
 /// The objects of a kind in all domains.
 #[utoipa::path(get, path = "/v1/objects/{kind}", params(("kind" = String, Path, description = "as in /v1/kinds")),
     responses((status = 200, body = [StoredObject]), (status = 404, body = ApiError)))]
-pub(super) async fn list_all(State(daemon): Daemon, Parts(kind): Parts<String>) -> Answer<Vec<Object>> {
+pub(super) async fn list_all(State(daemon): Daemon, PathParams(kind): PathParams<String>) -> JsonResult<Vec<Object>> {
     daemon.list(kind_of(&kind)?, None).await.map(Json)
 }
 
 /// All domains.
 #[utoipa::path(get, path = "/v1/domains", responses((status = 200, body = [StoredObject])))]
-pub(super) async fn list_domains(State(daemon): Daemon) -> Answer<Vec<Object>> {
+pub(super) async fn list_domains(State(daemon): Daemon) -> JsonResult<Vec<Object>> {
     daemon.list(Kind::Domain, None).await.map(Json)
 }
 
@@ -251,7 +251,10 @@ pub(super) async fn list_domains(State(daemon): Daemon) -> Answer<Vec<Object>> {
 #[utoipa::path(get, path = "/v1/domains/{domain}/{kind}",
     params(("domain" = String, Path), ("kind" = String, Path, description = "as in /v1/kinds")),
     responses((status = 200, body = [StoredObject]), (status = 404, body = ApiError)))]
-pub(super) async fn list(State(daemon): Daemon, Parts((domain, kind)): Parts<(String, String)>) -> Answer<Vec<Object>> {
+pub(super) async fn list(
+    State(daemon): Daemon,
+    PathParams((domain, kind)): PathParams<(String, String)>,
+) -> JsonResult<Vec<Object>> {
     daemon.list(kind_of(&kind)?, Some(&label(&domain)?)).await.map(Json)
 }
 
@@ -262,7 +265,7 @@ pub(super) async fn list(State(daemon): Daemon, Parts((domain, kind)): Parts<(St
         (status = 404, body = ApiError)))]
 pub(super) async fn describe(
     State(daemon): Daemon,
-    Parts((domain, kind, name)): Parts<(String, String, String)>,
+    PathParams((domain, kind, name)): PathParams<(String, String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let ask: DescribeQuery = query(&uri)?;
@@ -283,10 +286,10 @@ pub(super) async fn describe(
 pub(super) async fn delete(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, kind, name)): Parts<(String, String, String)>,
+    PathParams((domain, kind, name)): PathParams<(String, String, String)>,
     uri: Uri,
     headers: HeaderMap,
-) -> Answer<Deleted> {
+) -> JsonResult<Deleted> {
     let ask: DeleteQuery = query(&uri)?;
     let (kind, domain, name) = (kind_of(&kind)?, label(&domain)?, label(&name)?);
     daemon
@@ -309,8 +312,8 @@ pub(super) async fn apply(
     ConnectInfo(author): ConnectInfo<Author>,
     uri: Uri,
     headers: HeaderMap,
-    body: Content,
-) -> Answer<Applied> {
+    body: RequestBody,
+) -> JsonResult<Applied> {
     let ask: ApplyQuery = query(&uri)?;
     let request = if body.yaml { body.manifest()? } else { body.json()? };
     drop(body);
@@ -323,7 +326,7 @@ pub(super) async fn apply(
 /// The progress of the running apply that has this `progress_id`.
 #[utoipa::path(get, path = "/v1/progress/{id}", params(("id" = u64, Path, maximum = 4294967295.0)),
     responses((status = 200, body = Progress)))]
-pub(super) async fn progress(State(daemon): Daemon, Parts(id): Parts<u32>) -> Json<Progress> {
+pub(super) async fn progress(State(daemon): Daemon, PathParams(id): PathParams<u32>) -> Json<Progress> {
     Json(daemon.progress(id))
 }
 
@@ -334,9 +337,9 @@ pub(super) async fn progress(State(daemon): Daemon, Parts(id): Parts<u32>) -> Js
 pub(super) async fn attach(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, name)): Parts<(String, String)>,
-    body: Content,
-) -> Answer<Attached> {
+    PathParams((domain, name)): PathParams<(String, String)>,
+    body: RequestBody,
+) -> JsonResult<Attached> {
     daemon
         .attach(&author, &label(&domain)?, &label(&name)?, body.json()?)
         .await
@@ -350,8 +353,8 @@ pub(super) async fn attach(
 pub(super) async fn detach(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, name)): Parts<(String, String)>,
-) -> Answer<Detached> {
+    PathParams((domain, name)): PathParams<(String, String)>,
+) -> JsonResult<Detached> {
     daemon.detach(&author, &label(&domain)?, &label(&name)?).await.map(Json)
 }
 
@@ -361,9 +364,9 @@ pub(super) async fn detach(
 pub(super) async fn release_endpoint(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts((domain, name)): Parts<(String, String)>,
-    body: Content,
-) -> Answer<Detached> {
+    PathParams((domain, name)): PathParams<(String, String)>,
+    body: RequestBody,
+) -> JsonResult<Detached> {
     daemon
         .release_endpoint(&author, &label(&domain)?, &label(&name)?, body.json()?)
         .await
@@ -377,9 +380,9 @@ pub(super) async fn release_endpoint(
 pub(super) async fn token(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<Token> {
-    anchors::only_here(&author)?;
+    body: RequestBody,
+) -> JsonResult<Token> {
+    anchors::require_local_user(&author)?;
     daemon.token(&author, body.json()?).await.map(Json)
 }
 
@@ -390,8 +393,8 @@ pub(super) async fn token(
 pub(super) async fn user(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    body: Content,
-) -> Answer<UserCertificate> {
+    body: RequestBody,
+) -> JsonResult<UserCertificate> {
     if !matches!(author, Author::Local(_)) {
         let message = "certificates of users are made over the unix socket of an anchor only: run it on that host";
         return Err(ApiError::new(Code::Forbidden, message));
@@ -419,12 +422,12 @@ pub(super) fn label(text: &str) -> Result<Label, ApiError> {
 }
 
 /// The body of a request.
-pub(super) struct Content {
+pub(super) struct RequestBody {
     yaml: bool,
     bytes: Bytes,
 }
 
-impl Content {
+impl RequestBody {
     /// Parses the body as JSON. An empty body counts as `{}`.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         let bytes: &[u8] = if self.bytes.is_empty() { b"{}" } else { &self.bytes };
@@ -464,7 +467,7 @@ fn with_integers<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_value(body).ok()
 }
 
-impl<S: Send + Sync> FromRequest<S> for Content {
+impl<S: Send + Sync> FromRequest<S> for RequestBody {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
@@ -480,9 +483,9 @@ impl<S: Send + Sync> FromRequest<S> for Content {
 }
 
 /// Extracts path parameters, rejecting invalid ones with an API error.
-pub(super) struct Parts<T>(pub(super) T);
+pub(super) struct PathParams<T>(pub(super) T);
 
-impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Parts<T> {
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParams<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut request::Parts, state: &S) -> Result<Self, ApiError> {

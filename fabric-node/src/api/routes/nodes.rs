@@ -6,8 +6,8 @@ use axum::Json;
 use axum::extract::{ConnectInfo, State};
 use axum::http::Uri;
 
-use super::anchors::only_here;
-use super::{Answer, Daemon, Parts, query};
+use super::anchors::require_local_user;
+use super::{Daemon, JsonResult, PathParams, query};
 use crate::api::backend::Author;
 use crate::api::types::RemoveQuery;
 use crate::api::types::error::ApiError;
@@ -21,10 +21,10 @@ use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 pub(super) async fn remove(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(node): Parts<String>,
+    PathParams(node): PathParams<String>,
     uri: Uri,
-) -> Answer<NodeRemoved> {
-    only_here(&author)?;
+) -> JsonResult<NodeRemoved> {
+    require_local_user(&author)?;
     let ask: RemoveQuery = query(&uri)?;
     daemon.remove_node(&author, &node, ask).await.map(Json)
 }
@@ -33,8 +33,8 @@ pub(super) async fn remove(
 #[utoipa::path(post, path = "/v1/leave",
     responses((status = 200, body = NodeRemoved), (status = 403, body = ApiError), (status = 409, body = ApiError),
         (status = 503, body = ApiError, description = "too few anchors agreed, or none could be reached")))]
-pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<NodeRemoved> {
-    only_here(&author)?;
+pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> JsonResult<NodeRemoved> {
+    require_local_user(&author)?;
     daemon.leave(&author).await.map(Json)
 }
 
@@ -45,8 +45,8 @@ pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInf
 pub(super) async fn drain(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(node): Parts<String>,
-) -> Answer<NodeDrained> {
+    PathParams(node): PathParams<String>,
+) -> JsonResult<NodeDrained> {
     daemon.drain(&author, &node, true).await.map(Json)
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn drain(
 pub(super) async fn undrain(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(node): Parts<String>,
-) -> Answer<NodeDrained> {
+    PathParams(node): PathParams<String>,
+) -> JsonResult<NodeDrained> {
     daemon.drain(&author, &node, false).await.map(Json)
 }

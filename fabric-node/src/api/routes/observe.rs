@@ -9,7 +9,7 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 
-use super::{Answer, Content, Daemon, Parts, label, query};
+use super::{Daemon, JsonResult, PathParams, RequestBody, label, query};
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
@@ -17,14 +17,22 @@ use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, 
 /// The steps of a connection on each host, and the rule and change that decide it.
 #[utoipa::path(get, path = "/v1/domains/{domain}/trace", params(("domain" = String, Path), TraceQuery),
     responses((status = 200, body = Trace)))]
-pub(super) async fn trace(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<Trace> {
+pub(super) async fn trace(
+    State(daemon): Daemon,
+    PathParams(domain): PathParams<String>,
+    uri: Uri,
+) -> JsonResult<Trace> {
     daemon.trace(&label(&domain)?, query(&uri)?).await.map(Json)
 }
 
 /// A domain's connections or recent drops on all hosts.
 #[utoipa::path(get, path = "/v1/domains/{domain}/flows", params(("domain" = String, Path), FlowsQuery),
     responses((status = 200, body = Flows)))]
-pub(super) async fn flows(State(daemon): Daemon, Parts(domain): Parts<String>, uri: Uri) -> Answer<Flows> {
+pub(super) async fn flows(
+    State(daemon): Daemon,
+    PathParams(domain): PathParams<String>,
+    uri: Uri,
+) -> JsonResult<Flows> {
     daemon.flows(&label(&domain)?, query(&uri)?).await.map(Json)
 }
 
@@ -35,8 +43,8 @@ pub(super) async fn flows(State(daemon): Daemon, Parts(domain): Parts<String>, u
 pub(super) async fn capture(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(domain): Parts<String>,
-    body: Content,
+    PathParams(domain): PathParams<String>,
+    body: RequestBody,
 ) -> Result<Response, ApiError> {
     let blocks = daemon.capture(&author, &label(&domain)?, body.json()?).await?;
     Ok((
@@ -48,6 +56,6 @@ pub(super) async fn capture(
 
 /// The health of the paths between all nodes.
 #[utoipa::path(get, path = "/v1/paths", responses((status = 200, body = PathMatrix)))]
-pub(super) async fn paths(State(daemon): Daemon) -> Answer<PathMatrix> {
+pub(super) async fn paths(State(daemon): Daemon) -> JsonResult<PathMatrix> {
     daemon.paths().await.map(Json)
 }

@@ -3,14 +3,14 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::{Answer, Daemon, Parts, label};
+use super::{Daemon, JsonResult, PathParams, label};
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::quarantine::{Quarantined, Released};
 
 /// Lists the domains that are quarantined on this host, sorted by name.
 #[utoipa::path(get, path = "/v1/quarantine", responses((status = 200, body = Vec<Quarantined>)))]
-pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Quarantined>> {
+pub(super) async fn list(State(daemon): Daemon) -> JsonResult<Vec<Quarantined>> {
     daemon.quarantine().await.map(Json)
 }
 
@@ -20,7 +20,7 @@ pub(super) async fn list(State(daemon): Daemon) -> Answer<Vec<Quarantined>> {
 pub(super) async fn release(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(domain): Parts<String>,
-) -> Answer<Released> {
+    PathParams(domain): PathParams<String>,
+) -> JsonResult<Released> {
     daemon.release(&author, &label(&domain)?).await.map(Json)
 }

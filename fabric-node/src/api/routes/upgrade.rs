@@ -5,15 +5,15 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::anchors::only_here;
-use super::{Answer, Daemon};
+use super::anchors::require_local_user;
+use super::{Daemon, JsonResult};
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::upgrade::Upgrade;
 
 /// The wire versions that each node supports.
 #[utoipa::path(get, path = "/v1/cluster/upgrade", responses((status = 200, body = Upgrade)))]
-pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
+pub(super) async fn show(State(daemon): Daemon) -> JsonResult<Upgrade> {
     daemon.upgrade().await.map(Json)
 }
 
@@ -23,7 +23,7 @@ pub(super) async fn show(State(daemon): Daemon) -> Answer<Upgrade> {
     responses((status = 200, body = Upgrade), (status = 403, body = ApiError),
         (status = 409, body = ApiError, description = "a node is offline or does not support it, or there is no newer version"),
         (status = 503, body = ApiError, description = "too few anchors agreed")))]
-pub(super) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> Answer<Upgrade> {
-    only_here(&author)?;
+pub(super) async fn finish(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> JsonResult<Upgrade> {
+    require_local_user(&author)?;
     daemon.finish_upgrade(&author).await.map(Json)
 }

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 
-use super::{Answer, Daemon, Parts, label};
+use super::{Daemon, JsonResult, PathParams, label};
 use crate::api::backend::Author;
 use crate::api::types::{UserInfo, UserRevoked};
 
@@ -18,7 +18,7 @@ pub(super) async fn list(State(daemon): Daemon) -> Json<Vec<UserInfo>> {
 pub(super) async fn revoke(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
-    Parts(name): Parts<String>,
-) -> Answer<UserRevoked> {
+    PathParams(name): PathParams<String>,
+) -> JsonResult<UserRevoked> {
     daemon.revoke(&author, &label(&name)?).await.map(Json)
 }

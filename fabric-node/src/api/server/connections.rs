@@ -19,26 +19,26 @@ use crate::api::backend::Author;
 use crate::api::routes::access::Certificate;
 
 /// Timeout for receiving request headers, which is also the idle timeout of a connection.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection older than this accepts no further requests.
-const LIFE_MAX: Duration = Duration::from_secs(300);
+const LIFETIME_MAX: Duration = Duration::from_secs(300);
 /// Time allowed for a connection's last request: receiving the body, queueing, handling and sending the response.
-const END_MAX: Duration = Duration::from_secs(120);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum size of the request headers, in bytes.
-const HEAD_MAX: usize = 64 * 1024;
+const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// Delay after `accept` fails, for example for lack of file descriptors.
-const RETRY: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connection permit, released on drop.
-pub(crate) type Place = OwnedSemaphorePermit;
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// The connections of one listener.
 #[derive(Debug)]
 pub(crate) struct Connections {
     router: Router,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     tasks: TaskTracker,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 impl Connections {
@@ -46,15 +46,15 @@ impl Connections {
     pub(crate) fn new(router: Router, most: usize) -> Self {
         Self {
             router,
-            places: Arc::new(Semaphore::new(most)),
+            permits: Arc::new(Semaphore::new(most)),
             tasks: TaskTracker::new(),
-            ending: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
         }
     }
 
     /// Waits for a connection permit.
-    pub(crate) async fn place(&self) -> Place {
-        match self.places.clone().acquire_owned().await {
+    pub(crate) async fn acquire(&self) -> Permit {
+        match self.permits.clone().acquire_owned().await {
             Ok(place) => place,
             // The semaphore is never closed.
             Err(_) => std::future::pending().await,
@@ -62,12 +62,12 @@ impl Connections {
     }
 
     /// Takes a connection permit if one is available.
-    pub(crate) fn free_place(&self) -> Option<Place> {
-        self.places.clone().try_acquire_owned().ok()
+    pub(crate) fn try_acquire(&self) -> Option<Permit> {
+        self.permits.clone().try_acquire_owned().ok()
     }
 
     /// Serves a client in a task of its own.
-    pub(crate) fn serve<S>(&self, stream: S, author: Author, certificate: Certificate, place: Place)
+    pub(crate) fn serve<S>(&self, stream: S, author: Author, certificate: Certificate, place: Permit)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -76,41 +76,41 @@ impl Connections {
             .clone()
             .layer(Extension(ConnectInfo(author)))
             .layer(Extension(certificate));
-        let ending = self.ending.clone();
+        let ending = self.shutdown.clone();
         self.tasks.spawn(async move {
-            one(stream, router, ending).await;
+            serve_connection(stream, router, ending).await;
             drop(place);
         });
     }
 
     /// Closes idle connections and waits for requests in progress to finish.
-    pub(crate) async fn end(&self) {
-        self.ending.cancel();
+    pub(crate) async fn shut_down(&self) {
+        self.shutdown.cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
 }
 
-async fn one<S>(stream: S, router: Router, ending: CancellationToken)
+async fn serve_connection<S>(stream: S, router: Router, ending: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME_MAX)
-        .max_buf_size(HEAD_MAX);
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX);
     let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     let mut connection = pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => Ok(ended),
         () = ending.cancelled() => Err(()),
-        () = tokio::time::sleep(LIFE_MAX) => Err(()),
+        () = tokio::time::sleep(LIFETIME_MAX) => Err(()),
     };
     let ended = match ended {
         Ok(ended) => ended,
         Err(()) => {
             connection.as_mut().graceful_shutdown();
-            match tokio::time::timeout(END_MAX, connection).await {
+            match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
                 Ok(ended) => ended,
                 Err(_) => return tracing::debug!("a client of the API was cut off: it took too long"),
             }
@@ -122,13 +122,13 @@ where
 }
 
 /// Accepts the next connection, retrying after errors.
-pub(crate) async fn accepted<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
+pub(crate) async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
             Ok(connection) => return connection,
             Err(error) => {
                 tracing::warn!(%error, "the API could not accept a connection");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             }
         }
     }
@@ -145,29 +145,29 @@ mod tests {
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
 
     /// A server limited to one connection, and the client that occupies it.
-    async fn taken() -> (Connections, DuplexStream) {
+    async fn full_server() -> (Connections, DuplexStream) {
         let router = Router::new().route("/", get(async || "x".repeat(4096)));
         let connections = Connections::new(router, 1);
         let (client, server) = tokio::io::duplex(1024);
-        let place = connections.place().await;
+        let place = connections.acquire().await;
         connections.serve(server, Author::Local("tester".to_owned()), Default::default(), place);
-        assert!(connections.free_place().is_none());
+        assert!(connections.try_acquire().is_none());
         (connections, client)
     }
 
     #[tokio::test(start_paused = true)]
     async fn client_that_never_reads_is_disconnected() {
-        let (connections, mut client) = taken().await;
+        let (connections, mut client) = full_server().await;
         client.write_all(REQUEST).await.expect("sent");
-        let freed = timeout(LIFE_MAX + END_MAX + HEAD_TIME_MAX, connections.place()).await;
+        let freed = timeout(LIFETIME_MAX + DRAIN_TIMEOUT + HEADER_TIMEOUT, connections.acquire()).await;
         assert!(freed.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn busy_connection_is_closed_after_max_lifetime() {
-        let (connections, mut client) = taken().await;
+        let (connections, mut client) = full_server().await;
         let mut answer = [0; 512];
-        let mut often = tokio::time::interval(HEAD_TIME_MAX / 2);
+        let mut often = tokio::time::interval(HEADER_TIMEOUT / 2);
         let asking = async {
             loop {
                 often.tick().await;
@@ -179,17 +179,17 @@ mod tests {
                 }
             }
         };
-        let ended = timeout(LIFE_MAX + HEAD_TIME_MAX, asking).await;
+        let ended = timeout(LIFETIME_MAX + HEADER_TIMEOUT, asking).await;
         assert!(ended.is_ok());
-        assert!(connections.free_place().is_some());
+        assert!(connections.try_acquire().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn shutdown_closes_idle_connections_immediately() {
-        let (connections, mut client) = taken().await;
+        let (connections, mut client) = full_server().await;
         let mut answer = Vec::new();
         let (ended, read) = tokio::join!(
-            timeout(Duration::from_millis(1), connections.end()),
+            timeout(Duration::from_millis(1), connections.shut_down()),
             client.read_to_end(&mut answer)
         );
         assert!(ended.is_ok());

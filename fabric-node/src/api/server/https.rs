@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::connections::{Connections, accepted};
-use super::handshakes::{HalfOpen, Handshake};
+use super::connections::{Connections, accept_with_retry};
+use super::handshakes::{Handshake, Handshakes};
 use super::refusals::{Reason, Refusals};
 use super::unix::ServeError;
 use crate::api::backend::Author;
@@ -32,12 +32,12 @@ use crate::wallclock;
 /// Maximum number of concurrent user connections.
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum number of concurrent connections without a user certificate, which only get an error response.
-const STRANGERS_MAX: usize = 16;
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const NON_USER_CONNECTIONS_MAX: usize = 16;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long, and for how many bytes, to keep reading from a refused client. Closing with unread data would make it lose
 /// the TLS alert (RFC 8446 section 6.2).
-const PARTING_MAX: Duration = Duration::from_secs(1);
-const PARTING_BYTES_MAX: u64 = 64 * 1024;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES_MAX: u64 = 64 * 1024;
 
 /// A node's TLS configuration and trusted roots.
 #[derive(Debug, Clone)]
@@ -64,19 +64,21 @@ pub async fn serve(
     refusals: Arc<Refusals>,
     stop: impl Future<Output = ()> + Send,
 ) {
-    let door = Arc::new(Door {
+    let acceptor = Arc::new(Acceptor {
         credentials,
         users: Connections::new(router, CONNECTIONS_MAX),
-        strangers: Connections::new(Router::new().fallback(not_a_user), STRANGERS_MAX),
+        non_users: Connections::new(Router::new().fallback(not_a_user), NON_USER_CONNECTIONS_MAX),
         refusals,
     });
-    let half_open = Arc::new(HalfOpen::default());
+    let half_open = Arc::new(Handshakes::default());
     let accept = async {
         loop {
-            let (stream, from) = accepted(|| listener.accept()).await;
-            match half_open.enter(from.ip()) {
-                Some(handshake) => drop(tokio::spawn(door.clone().admit(stream, from, handshake))),
-                None => door.refusals.note(Reason::Busy, from, "too many handshakes at once"),
+            let (stream, from) = accept_with_retry(|| listener.accept()).await;
+            match half_open.try_start(from.ip()) {
+                Some(handshake) => drop(tokio::spawn(acceptor.clone().admit(stream, from, handshake))),
+                None => acceptor
+                    .refusals
+                    .record(Reason::Busy, from, "too many handshakes at once"),
             }
         }
     };
@@ -84,48 +86,48 @@ pub async fn serve(
         () = stop => {}
         () = accept => {}
     }
-    tokio::join!(door.users.end(), door.strangers.end());
+    tokio::join!(acceptor.users.shut_down(), acceptor.non_users.shut_down());
 }
 
 /// Authenticates incoming connections and hands them to the matching connection pool.
-struct Door {
+struct Acceptor {
     credentials: watch::Receiver<Credentials>,
     users: Connections,
-    strangers: Connections,
+    non_users: Connections,
     refusals: Arc<Refusals>,
 }
 
-impl Door {
+impl Acceptor {
     async fn admit(self: Arc<Self>, stream: TcpStream, from: SocketAddr, handshake: Handshake) {
         let Credentials { tls, roots } = self.credentials.borrow().clone();
         let accepting = TlsAcceptor::from(tls).accept(stream).into_fallible();
-        let stream = match timeout(HANDSHAKE_MAX, accepting).await {
+        let stream = match timeout(HANDSHAKE_TIMEOUT, accepting).await {
             Ok(Ok(stream)) => stream,
             Ok(Err((error, stream))) => {
-                self.refusals.note(Reason::Handshake, from, &error.to_string());
-                return part(stream).await;
+                self.refusals.record(Reason::Handshake, from, &error.to_string());
+                return close_gracefully(stream).await;
             }
-            Err(_) => return self.refusals.note(Reason::Slow, from, "the handshake took too long"),
+            Err(_) => return self.refusals.record(Reason::Slow, from, "the handshake took too long"),
         };
         drop(handshake);
-        let (connections, (author, certificate)) = match user(&stream, &roots) {
+        let (connections, (author, certificate)) = match authenticate(&stream, &roots) {
             Ok(user) => (&self.users, user),
             Err(why) => {
-                self.refusals.note(Reason::NotUser, from, &why.to_string());
+                self.refusals.record(Reason::NotUser, from, &why.to_string());
                 (
-                    &self.strangers,
+                    &self.non_users,
                     (Author::Local("nobody".to_owned()), Certificate::default()),
                 )
             }
         };
-        match connections.free_place() {
+        match connections.try_acquire() {
             Some(place) => connections.serve(stream, author, certificate, place),
-            None => self.refusals.note(Reason::Busy, from, "too many connections at once"),
+            None => self.refusals.record(Reason::Busy, from, "too many connections at once"),
         }
     }
 }
 
-fn user(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author, Certificate), PkiError> {
+fn authenticate(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author, Certificate), PkiError> {
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let shown = shown.ok_or(PkiError::NotUser("there is none"))?;
     let user = roots.check_user(shown, wallclock::since_epoch())?;
@@ -144,12 +146,12 @@ async fn not_a_user() -> impl IntoResponse {
 }
 
 /// Closes a connection gracefully, so that the refused client receives the TLS alert.
-async fn part(mut stream: TcpStream) {
+async fn close_gracefully(mut stream: TcpStream) {
     let parting = async {
         stream.shutdown().await?;
-        tokio::io::copy(&mut stream.take(PARTING_BYTES_MAX), &mut tokio::io::sink()).await
+        tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
     };
-    if let Ok(Err(error)) = timeout(PARTING_MAX, parting).await {
+    if let Ok(Err(error)) = timeout(LINGER_TIMEOUT, parting).await {
         tracing::debug!(%error, "a refused API client disconnected");
     }
 }

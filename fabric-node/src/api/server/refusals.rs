@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Minimum interval between log lines for the same reason.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a connection is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,7 @@ impl Reason {
 
 #[derive(Debug, Default)]
 struct Count {
-    all: u64,
+    total: u64,
     logged: u64,
     log_after: Option<Instant>,
 }
@@ -51,7 +51,7 @@ pub struct Refusals(Mutex<BTreeMap<Reason, Count>>);
 
 impl Refusals {
     /// Counts a refusal and logs it, subject to the rate limit.
-    pub(crate) fn note(&self, reason: Reason, from: SocketAddr, why: &str) {
+    pub(crate) fn record(&self, reason: Reason, from: SocketAddr, why: &str) {
         if let Some(unlogged) = self.count(reason, Instant::now()) {
             tracing::warn!(reason = reason.name(), %from, unlogged, "refused by the API: {why}");
         }
@@ -61,12 +61,12 @@ impl Refusals {
     fn count(&self, reason: Reason, now: Instant) -> Option<u64> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = all.entry(reason).or_default();
-        count.all += 1;
+        count.total += 1;
         if count.log_after.is_some_and(|after| now < after) {
             return None;
         }
-        let unlogged = count.all - count.logged - 1;
-        (count.logged, count.log_after) = (count.all, Some(now + LOG_EVERY));
+        let unlogged = count.total - count.logged - 1;
+        (count.logged, count.log_after) = (count.total, Some(now + LOG_INTERVAL));
         Some(unlogged)
     }
 
@@ -74,7 +74,7 @@ impl Refusals {
     #[must_use]
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let value = |reason: Reason| (reason.name(), all.get(&reason).map_or(0, |count| count.all));
+        let value = |reason: Reason| (reason.name(), all.get(&reason).map_or(0, |count| count.total));
         Reason::ALL.into_iter().map(value).collect()
     }
 }

@@ -12,7 +12,7 @@ use axum::Router;
 use nix::unistd::{Group, Uid, User};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::connections::{Connections, accepted};
+use super::connections::{Connections, accept_with_retry};
 use crate::api::backend::Author;
 
 /// Maximum number of concurrent connections. Further clients wait, and idle connections time out.
@@ -91,8 +91,8 @@ pub async fn serve(listener: UnixListener, router: Router, stop: impl Future<Out
     let connections = Connections::new(router, CONNECTIONS_MAX);
     let accept = async {
         loop {
-            let place = connections.place().await;
-            let stream = accepted(|| listener.accept()).await.0;
+            let place = connections.acquire().await;
+            let stream = accept_with_retry(|| listener.accept()).await.0;
             let author = author(&stream);
             connections.serve(stream, author, Default::default(), place);
         }
@@ -101,7 +101,7 @@ pub async fn serve(listener: UnixListener, router: Router, stop: impl Future<Out
         () = stop => {}
         () = accept => {}
     }
-    connections.end().await;
+    connections.shut_down().await;
 }
 
 pub(crate) fn gid_of(name: &str) -> Result<nix::unistd::Gid, ServeError> {

@@ -90,8 +90,11 @@ mod tests {
             ),
         ] {
             assert_eq!(text.parse(), Ok(moment.clone()), "{text}");
-            let said = moment.to_string();
-            assert!(!said.contains(' ') && said.parse() == Ok(moment), "{said}");
+            let formatted = moment.to_string();
+            assert!(
+                !formatted.contains(' ') && formatted.parse() == Ok(moment),
+                "{formatted}"
+            );
         }
         for wrong in [
             "",

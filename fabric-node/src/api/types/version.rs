@@ -93,7 +93,10 @@ pub enum Precondition {
 impl Precondition {
     /// Parses `If-Match` and `If-None-Match`. Weak tags are refused, because they never match a write.
     pub fn of(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
-        let (matching, none) = (all(headers, &IF_MATCH)?, all(headers, &IF_NONE_MATCH)?);
+        let (matching, none) = (
+            joined_header(headers, &IF_MATCH)?,
+            joined_header(headers, &IF_NONE_MATCH)?,
+        );
         match (matching.as_deref(), none.as_deref()) {
             (None, None) => Ok(None),
             (None, Some("*")) => Ok(Some(Self::Absent)),
@@ -161,7 +164,7 @@ impl FromStr for Precondition {
 }
 
 /// All values of a header as one list (RFC 9110 section 5.3).
-fn all(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, ApiError> {
+fn joined_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, ApiError> {
     let mut values = Vec::new();
     for value in headers.get_all(name) {
         let text = value.to_str();

@@ -9,10 +9,11 @@ use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::Cli;
+pub use crate::compat::ctl_args_usage::*;
 use crate::exit::Exit;
 
 /// Prints the error or the help, and exits.
-pub fn end(error: &clap::Error) -> ! {
+pub fn exit_with_usage(error: &clap::Error) -> ! {
     let Some(help) = help(error) else { error.exit() };
     // If standard error is closed, there is nowhere to report that.
     let _closed = std::io::stderr().write_all(help.as_bytes());
@@ -41,17 +42,17 @@ mod tests {
 
     use super::*;
 
-    fn said(line: &str) -> Option<String> {
+    fn help_for(line: &str) -> Option<String> {
         help(&Cli::try_parse_from(line.split_whitespace()).expect_err(line))
     }
 
     #[test]
     fn missing_subcommand_prints_help() {
-        let all = said("fabricctl -o json").expect("help");
+        let all = help_for("fabricctl -o json").expect("help");
         assert!(all.contains("completions") && all.contains("Exit codes"), "{all}");
         assert!(!all.lines().any(|line| line.trim_start().starts_with("man ")), "{all}");
-        let tokens = said("fabricctl -o json token").or_else(|| said("fabricctl token -o json"));
+        let tokens = help_for("fabricctl -o json token").or_else(|| help_for("fabricctl token -o json"));
         assert!(tokens.expect("help").contains("fabricctl token"));
-        assert_eq!(said("fabricctl frobnicate"), None);
+        assert_eq!(help_for("fabricctl frobnicate"), None);
     }
 }

@@ -31,28 +31,28 @@ pub(crate) struct Identity {
 impl Identity {
     /// Reads the file. Refuses a certificate that is not currently valid.
     pub(crate) fn read(path: &Path) -> Result<Self, Problem> {
-        let text = text(path).map_err(|error| unusable(path, error))?;
+        let text = text(path).map_err(|error| file_problem(path, error))?;
         Self::parse(&text).map_err(|wrong| match wrong {
-            Wrong::Form(message) => Problem::File {
+            ParseError::Form(message) => Problem::File {
                 path: path.to_owned(),
                 message: format!("no identity: {message}; it is what `fabricctl user create` writes"),
             },
-            Wrong::Certificate(error) => Problem::Identity {
+            ParseError::Certificate(error) => Problem::Identity {
                 path: path.to_owned(),
                 why: error.to_string(),
             },
         })
     }
 
-    fn parse(text: &str) -> Result<Self, Wrong> {
-        let key = key(text).ok_or(Wrong::Form("it has no Ed25519 private key"))?;
+    fn parse(text: &str) -> Result<Self, ParseError> {
+        let key = key(text).ok_or(ParseError::Form("it has no Ed25519 private key"))?;
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
-            let certificate = certificate.map_err(|_| Wrong::Form("a certificate in it is damaged"))?;
+            let certificate = certificate.map_err(|_| ParseError::Form("a certificate in it is damaged"))?;
             certificates.push(Bytes::from(certificate.to_vec()));
         }
         let Some((certificate, roots)) = certificates.split_first().filter(|(_, roots)| !roots.is_empty()) else {
-            return Err(Wrong::Form("it must have a certificate and the cluster's roots"));
+            return Err(ParseError::Form("it must have a certificate and the cluster's roots"));
         };
         let cluster = User::parse(certificate)?.cluster;
         let roots = Roots::new(cluster, roots)?;
@@ -66,12 +66,12 @@ impl Identity {
 }
 
 /// Why the contents of a file are not a valid identity.
-enum Wrong {
+enum ParseError {
     Form(&'static str),
     Certificate(PkiError),
 }
 
-impl From<PkiError> for Wrong {
+impl From<PkiError> for ParseError {
     fn from(error: PkiError) -> Self {
         Self::Certificate(error)
     }
@@ -90,7 +90,7 @@ fn text(path: &Path) -> io::Result<String> {
 }
 
 /// Converts an I/O error on an identity file to a command error.
-pub(crate) fn unusable(path: &Path, error: io::Error) -> Problem {
+pub(crate) fn file_problem(path: &Path, error: io::Error) -> Problem {
     let why = error.to_string();
     let path = path.to_owned();
     match error.kind() {
@@ -104,9 +104,9 @@ pub(crate) fn unusable(path: &Path, error: io::Error) -> Problem {
 }
 
 /// Atomically writes the concatenated parts to a file with mode 0600. Overwrites only with `force`.
-pub(crate) fn write(path: &Path, parts: &[&str], force: bool) -> io::Result<()> {
-    let draft = draft(path);
-    let written = write_draft(&draft, parts).and_then(|()| match force {
+pub(crate) fn write(path: &Path, parts: &[&str], applied_state: bool) -> io::Result<()> {
+    let draft = temp_path(path);
+    let written = write_temp(&draft, parts).and_then(|()| match applied_state {
         true => std::fs::rename(&draft, path),
         // Unlike a rename, this fails if the file exists.
         false => std::fs::hard_link(&draft, path).and_then(|()| std::fs::remove_file(&draft)),
@@ -118,7 +118,7 @@ pub(crate) fn write(path: &Path, parts: &[&str], force: bool) -> io::Result<()> 
     written
 }
 
-fn write_draft(draft: &Path, parts: &[&str]) -> io::Result<()> {
+fn write_temp(draft: &Path, parts: &[&str]) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -131,7 +131,7 @@ fn write_draft(draft: &Path, parts: &[&str]) -> io::Result<()> {
 }
 
 /// A temporary name in the file's directory, unique to this process.
-fn draft(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(format!(".{}.draft", std::process::id()));

@@ -27,9 +27,9 @@ use crate::api::types::error::{ApiError, Code};
 use crate::api::types::version::Precondition;
 
 /// The request timeout. It exceeds the daemon's own, so that the daemon's error arrives first.
-const TIME_MAX: Duration = Duration::from_secs(70);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 /// Maximum response size in bytes, enough for a list of a million objects.
-const ANSWER_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A client for one daemon's API.
 #[derive(Debug)]
@@ -77,16 +77,16 @@ impl Client {
     }
 
     /// Classifies a broken connection, which is also how a node rejects a certificate (RFC 8446 section 4.4.2.4).
-    fn silent(&self, error: &(dyn Error + 'static)) -> Problem {
+    fn connection_problem(&self, error: &(dyn Error + 'static)) -> Problem {
         let refused = match self {
             Self::Unix(_) => None,
-            Self::Https { api, .. } => stream::by_tls(api, error),
+            Self::Https { api, .. } => stream::tls_problem(api, error),
         };
         refused.unwrap_or_else(|| Problem::Silent(error.to_string()))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
-        self.ask(Method::GET, path, Bytes::new(), None).await
+        self.request(Method::GET, path, Bytes::new(), None).await
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
@@ -99,7 +99,7 @@ impl Client {
         path: &str,
         only_if: Option<&Precondition>,
     ) -> Result<T, Problem> {
-        self.ask(Method::DELETE, path, Bytes::new(), only_if).await
+        self.request(Method::DELETE, path, Bytes::new(), only_if).await
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Problem> {
@@ -114,12 +114,13 @@ impl Client {
         only_if: Option<&Precondition>,
     ) -> Result<T, Problem> {
         let body = serde_json::to_vec(body).map_err(|error| Problem::Silent(error.to_string()))?;
-        self.ask(Method::POST, path, body.into(), only_if).await
+        self.request(Method::POST, path, body.into(), only_if).await
     }
 
     /// Streams the response of a GET request into `into`.
     pub(crate) async fn download(&self, path: &str, into: &mut impl io::Write) -> Result<(), Problem> {
-        self.stream(Method::GET, path, Bytes::new(), TIME_MAX, into).await
+        self.stream(Method::GET, path, Bytes::new(), REQUEST_TIMEOUT, into)
+            .await
     }
 
     /// Streams the response of any request into `into`. `pause` is the longest allowed gap between chunks.
@@ -131,18 +132,18 @@ impl Client {
         pause: Duration,
         into: &mut impl io::Write,
     ) -> Result<(), Problem> {
-        let silent = |_| Problem::Silent(format!("no response within {} s", TIME_MAX.as_secs()));
-        let (response, _driver) = timeout(TIME_MAX, self.send(method, path, body, None))
+        let silent = |_| Problem::Silent(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()));
+        let (response, _driver) = timeout(REQUEST_TIMEOUT, self.send(method, path, body, None))
             .await
             .map_err(silent)??;
         let status = response.status();
         let mut body = response.into_body();
         if !status.is_success() {
-            let answer = timeout(TIME_MAX, Limited::new(body, ANSWER_MAX).collect())
+            let answer = timeout(REQUEST_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect())
                 .await
                 .map_err(silent)?;
             let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
-            return Err(refused(status, &answer.to_bytes()));
+            return Err(error_from_response(status, &answer.to_bytes()));
         }
         while let Some(frame) = timeout(pause, body.frame()).await.map_err(silent)? {
             let frame = frame.map_err(|error| Problem::Silent(error.to_string()))?;
@@ -153,7 +154,7 @@ impl Client {
         Ok(())
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn request<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -161,14 +162,19 @@ impl Client {
         only_if: Option<&Precondition>,
     ) -> Result<T, Problem> {
         let exchange = self.exchange(method, path, body, only_if);
-        let (status, bytes) = match timeout(TIME_MAX, exchange).await {
+        let (status, bytes) = match timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(answer) => answer?,
-            Err(_) => return Err(Problem::Silent(format!("no response within {} s", TIME_MAX.as_secs()))),
+            Err(_) => {
+                return Err(Problem::Silent(format!(
+                    "no response within {} s",
+                    REQUEST_TIMEOUT.as_secs()
+                )));
+            }
         };
         if status.is_success() {
             return serde_json::from_slice(&bytes).map_err(|error| Problem::Silent(format!("not understood: {error}")));
         }
-        Err(refused(status, &bytes))
+        Err(error_from_response(status, &bytes))
     }
 
     pub(crate) async fn exchange(
@@ -180,7 +186,7 @@ impl Client {
     ) -> Result<(StatusCode, Bytes), Problem> {
         let (response, _driver) = self.send(method, path, body, only_if).await?;
         let status = response.status();
-        let answer = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
+        let answer = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
         Ok((status, answer.to_bytes()))
     }
@@ -196,7 +202,7 @@ impl Client {
         let stream = self.connect().await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
-            .map_err(|error| self.silent(&error))?;
+            .map_err(|error| self.connection_problem(&error))?;
         // Connection errors also surface through the request, so ignore them here.
         let driver = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
         let mut request = Request::builder()
@@ -213,12 +219,12 @@ impl Client {
         let response = sender
             .send_request(request)
             .await
-            .map_err(|error| self.silent(&error))?;
+            .map_err(|error| self.connection_problem(&error))?;
         Ok((response, driver))
     }
 }
 
-fn refused(status: StatusCode, answer: &[u8]) -> Problem {
+fn error_from_response(status: StatusCode, answer: &[u8]) -> Problem {
     let unread = |_| ApiError::new(Code::Internal, format!("the daemon answered {status}"));
     Problem::Api(serde_json::from_slice(answer).unwrap_or_else(unread))
 }

@@ -19,7 +19,7 @@ use crate::ctl::error::Problem;
 use crate::wallclock;
 
 /// Timeout for the TCP connection, and separately for the TLS handshake.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A unix or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -44,19 +44,21 @@ pub(crate) async fn https(api: &str, host: &str, port: u16, identity: &Identity)
         api: api.to_owned(),
         why,
     };
-    let tcp = match timeout(CONNECT_MAX, TcpStream::connect((host, port))).await {
+    let tcp = match timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await {
         Ok(Ok(tcp)) => tcp,
         Ok(Err(error)) => return Err(unreachable(error.to_string())),
-        Err(_) => return Err(unreachable(format!("no answer within {} s", CONNECT_MAX.as_secs()))),
+        Err(_) => return Err(unreachable(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()))),
     };
     let unset = |error: PkiError| Problem::Silent(error.to_string());
     let config = tls::client(&identity.key, &identity.certificate, &identity.roots).map_err(unset)?;
     let name = tls::any_node(&identity.roots).map_err(unset)?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
-    let tls = match timeout(CONNECT_MAX, handshake).await {
+    let tls = match timeout(CONNECT_TIMEOUT, handshake).await {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
-            return Err(by_tls(api, &error).unwrap_or_else(|| Problem::Silent(format!("it does not use TLS: {error}"))));
+            return Err(
+                tls_problem(api, &error).unwrap_or_else(|| Problem::Silent(format!("it does not use TLS: {error}")))
+            );
         }
         Err(_) => return Err(Problem::Silent("the TLS handshake took too long".to_owned())),
     };
@@ -75,9 +77,9 @@ fn check(tls: &TlsStream<TcpStream>, identity: &Identity) -> Result<(), PkiError
 }
 
 /// Interprets a TLS error: either the node's certificate is invalid, or the node rejected ours with an alert.
-pub(crate) fn by_tls(api: &str, error: &(dyn Error + 'static)) -> Option<Problem> {
+pub(crate) fn tls_problem(api: &str, error: &(dyn Error + 'static)) -> Option<Problem> {
     let api = api.to_owned();
-    match of_tls(error)? {
+    match find_tls_error(error)? {
         rustls::Error::InvalidCertificate(wrong) => Some(Problem::Stranger {
             api,
             why: match wrong {
@@ -102,7 +104,7 @@ pub(crate) fn by_tls(api: &str, error: &(dyn Error + 'static)) -> Option<Problem
 }
 
 /// Finds a rustls error among the causes. It also looks inside I/O errors, whose `source` skips the wrapped error.
-fn of_tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref() {

@@ -7,7 +7,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
 /// Runs the command and returns the resulting list of anchors.
-pub(super) async fn ask(client: &Client, command: AnchorCommand) -> Result<Anchors, Problem> {
+pub(super) async fn run(client: &Client, command: AnchorCommand) -> Result<Anchors, Problem> {
     match command {
         AnchorCommand::List => client.get("/v1/anchors").await,
         AnchorCommand::Add { node } => client.post("/v1/anchors", &AnchorRequest { node }).await,

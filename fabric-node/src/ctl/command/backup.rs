@@ -14,7 +14,7 @@ use crate::ctl::error::Problem;
 
 /// The summary of a written backup.
 #[derive(Debug, Serialize)]
-pub(crate) struct Made {
+pub(crate) struct BackupSummary {
     file: String,
     cluster: String,
     cluster_name: String,
@@ -23,9 +23,9 @@ pub(crate) struct Made {
     objects: u64,
 }
 
-impl Made {
+impl BackupSummary {
     /// The human-readable form.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let Self {
             file,
             cluster,
@@ -42,7 +42,7 @@ impl Made {
 }
 
 /// Downloads a backup, verifies it and moves it into place.
-pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Problem> {
+pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<BackupSummary, Problem> {
     let wrong = |message: String| Problem::File {
         path: args.file.clone(),
         message,
@@ -57,7 +57,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
             "the file already exists; name another file, or give --force".to_owned(),
         ));
     }
-    let draft = Draft::beside(&args.file).map_err(|error| wrong(error.to_string()))?;
+    let draft = TempFile::beside(&args.file).map_err(|error| wrong(error.to_string()))?;
     let mut file = draft.create().map_err(|error| wrong(error.to_string()))?;
     client.download("/v1/backup", &mut file).await?;
     let read = draft.check().map_err(|error| match error {
@@ -69,7 +69,7 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
     file.sync_all().map_err(|error| wrong(error.to_string()))?;
     draft.finish(&args.file).map_err(|error| wrong(error.to_string()))?;
     let Backup { head, objects, .. } = &read;
-    Ok(Made {
+    Ok(BackupSummary {
         file: args.file.display().to_string(),
         cluster: head.cluster.clone(),
         cluster_name: head.cluster_name.clone(),
@@ -80,9 +80,9 @@ pub(super) async fn make(client: &Client, args: &BackupArgs) -> Result<Made, Pro
 }
 
 /// The temporary file of an unfinished backup, deleted on drop.
-struct Draft(PathBuf);
+struct TempFile(PathBuf);
 
-impl Draft {
+impl TempFile {
     fn beside(file: &Path) -> io::Result<Self> {
         let name = file.file_name().ok_or(io::ErrorKind::IsADirectory)?;
         let mut draft = std::ffi::OsString::from(".");
@@ -108,7 +108,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // Removes a partial download. After `finish`, the file has already been renamed.
         let _gone = fs::remove_file(&self.0);

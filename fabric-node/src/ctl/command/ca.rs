@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::api::types::ca::{Ca, CaRotate, CaStep};
 use crate::ctl::args::{ExportArgs, RotateArgs};
 use crate::ctl::client::Client;
-use crate::ctl::client::identity::{unusable, write};
+use crate::ctl::client::identity::{file_problem, write};
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::grid;
 
@@ -24,8 +24,16 @@ pub(super) async fn rotate(client: &Client, args: &RotateArgs) -> Result<Ca, Pro
         (false, true) => CaStep::Cancel,
         (false, false) => CaStep::Begin,
     };
-    let force = args.force;
-    client.post("/v1/ca/rotate", &CaRotate { step, force }).await
+    let applied_state = args.force;
+    client
+        .post(
+            "/v1/ca/rotate",
+            &CaRotate {
+                step,
+                force: applied_state,
+            },
+        )
+        .await
 }
 
 /// The summary of an export.
@@ -37,7 +45,7 @@ pub(crate) struct Exported {
 
 impl Exported {
     /// The human-readable form.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let roots: Vec<String> = self.fingerprints.iter().map(|root| format!("  {root}\n")).collect();
         format!(
             "{} has the certificates of these roots, and no key:\n{}",
@@ -53,7 +61,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs) -> Result<Exporte
     let parts: Vec<&str> = ca.roots.iter().map(|root| &*root.pem).collect();
     let written = write(&args.file, &parts, args.force)
         .and_then(|()| std::fs::set_permissions(&args.file, Permissions::from_mode(0o644)));
-    written.map_err(|error| unusable(&args.file, error))?;
+    written.map_err(|error| file_problem(&args.file, error))?;
     Ok(Exported {
         file: args.file.display().to_string(),
         fingerprints: ca.roots.into_iter().map(|root| root.fingerprint).collect(),

@@ -7,7 +7,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::tables::{grid, state};
 
 /// Runs the command and returns the resulting upgrade state.
-pub(super) async fn ask(client: &Client, command: ClusterCommand) -> Result<Upgrade, Problem> {
+pub(super) async fn run(client: &Client, command: ClusterCommand) -> Result<Upgrade, Problem> {
     let ClusterCommand::Upgrade { finish } = command;
     match finish {
         false => client.get("/v1/cluster/upgrade").await,
@@ -22,7 +22,7 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
             node.name.clone(),
             node.id.clone(),
             node.software.clone(),
-            speaks(node),
+            version_range(node),
             state(node.state).to_owned(),
             node.obstacle.clone().unwrap_or_else(|| "-".to_owned()),
         ]
@@ -41,7 +41,7 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
     format!("{rows}{agreed} {next}\n")
 }
 
-fn speaks(node: &UpgradeNode) -> String {
+fn version_range(node: &UpgradeNode) -> String {
     match node.oldest == node.newest {
         true => node.newest.to_string(),
         false => format!("{} to {}", node.oldest, node.newest),

@@ -98,7 +98,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Backup(args) => {
             let made = backup::make(&session.client, &args).await?;
-            session.show(&made, backup::Made::told)
+            session.show(&made, backup::BackupSummary::text)
         }
         Command::Conflicts(args) => session.conflicts(args).await,
         Command::Endpoint(EndpointCommand::Attach(args)) => session.attach(args).await,
@@ -157,7 +157,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         Command::Node(NodeCommand::Drain { node }) => drain(&mut session, &node, "drain").await,
         Command::Node(NodeCommand::Undrain { node }) => drain(&mut session, &node, "undrain").await,
         Command::Anchor(command) => {
-            let answer = anchor::ask(&session.client, command).await?;
+            let answer = anchor::run(&session.client, command).await?;
             session.show(&answer, anchor::table)
         }
         Command::Ca(CaCommand::Show) => {
@@ -170,7 +170,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Ca(CaCommand::Export(args)) => {
             let made = ca::export(&session.client, &args).await?;
-            session.show(&made, ca::Exported::told)
+            session.show(&made, ca::Exported::text)
         }
         Command::Quarantine(QuarantineCommand::List) => {
             let answer: Vec<Quarantined> = session.client.get("/v1/quarantine").await?;
@@ -181,7 +181,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&answer, quarantine::released)
         }
         Command::Cluster(command) => {
-            let answer = cluster::ask(&session.client, command).await?;
+            let answer = cluster::run(&session.client, command).await?;
             session.show(&answer, cluster::table)
         }
         Command::Token(TokenCommand::Create { uses, ttl }) => {
@@ -218,7 +218,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
                 args.out = format!("{}.pem", args.name).into();
             }
             let created = user::create(&session.client, &args).await?;
-            session.show(&created, Created::told)?;
+            session.show(&created, Created::text)?;
             session.warn(&user::warnings(&session.client, &args).await)
         }
         // Handled above, because they need no daemon.
@@ -230,7 +230,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
 }
 
 /// The node ID of the daemon that listens on a socket.
-pub async fn node_behind(socket: &Path) -> Result<String, Problem> {
+pub async fn node_id_at_socket(socket: &Path) -> Result<String, Problem> {
     let client = Client::new(Api::Unix(socket.to_owned()), None)?;
     let status: Status = client.get("/v1/status").await?;
     Ok(status.node.id)
@@ -268,7 +268,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     fn applied(&mut self, answer: Applied, replicas: usize) -> Result<(), Problem> {
         self.show(&answer, tables::applied)?;
         self.warn(&answer.warnings)?;
-        enough(replicas, answer.replicated)?;
+        check_replicas(replicas, answer.replicated)?;
         match answer.programmed {
             Some(programmed) if !programmed.pending.is_empty() => {
                 Err(Problem::NotInForce(programmed.pending.join(", ")))
@@ -371,7 +371,7 @@ fn list_path(kind: Kind, domain: Option<&Label>) -> String {
 }
 
 /// The `replicas` query parameter. It is omitted if 0, because daemons of earlier releases reject it.
-fn replicas(before: char, wanted: usize) -> String {
+fn replicas_parameter(before: char, wanted: usize) -> String {
     match wanted {
         0 => String::new(),
         wanted => format!("{before}replicas={wanted}"),
@@ -380,7 +380,7 @@ fn replicas(before: char, wanted: usize) -> String {
 
 /// Fails if fewer than `wanted` other nodes have the change on disk. A daemon of an earlier release does not wait for
 /// replicas and omits `replicated`, which counts as 0.
-fn enough(wanted: usize, replicated: Option<Replicated>) -> Result<(), Problem> {
+fn check_replicas(wanted: usize, replicated: Option<Replicated>) -> Result<(), Problem> {
     let have = replicated.map_or(0, |replicated| replicated.have);
     match have < wanted {
         true => Err(Problem::FewReplicas { wanted, have }),

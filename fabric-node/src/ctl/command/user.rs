@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::api::types::{Object, UserCertificate, UserInfo, UserRequest};
 use crate::ctl::args::UserArgs;
 use crate::ctl::client::Client;
-use crate::ctl::client::identity::{unusable, write};
+use crate::ctl::client::identity::{file_problem, write};
 use crate::ctl::error::Problem;
 use crate::ctl::output::tables::grid;
 
@@ -24,7 +24,7 @@ pub(crate) struct Created {
 
 impl Created {
     /// The human-readable form.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let Self { name, not_after, file } = self;
         format!(
             "wrote {file} (user {name}, expires {not_after}); keep it secret\n\
@@ -75,7 +75,7 @@ pub(super) async fn warnings(client: &Client, args: &UserArgs) -> Vec<String> {
 /// Generates a key, requests its certificate and writes the identity file.
 pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, Problem> {
     if !args.force && args.out.symlink_metadata().is_ok() {
-        return Err(unusable(&args.out, io::ErrorKind::AlreadyExists.into()));
+        return Err(file_problem(&args.out, io::ErrorKind::AlreadyExists.into()));
     }
     let unmade = |why: String| Problem::File {
         path: args.out.clone(),
@@ -99,6 +99,6 @@ pub(super) async fn create(client: &Client, args: &UserArgs) -> Result<Created, 
     })
 }
 
-fn save(out: &Path, key: &str, made: &UserCertificate, force: bool) -> Result<(), Problem> {
-    write(out, &[key, &made.certificate, &made.roots], force).map_err(|error| unusable(out, error))
+fn save(out: &Path, key: &str, made: &UserCertificate, applied_state: bool) -> Result<(), Problem> {
+    write(out, &[key, &made.certificate, &made.roots], applied_state).map_err(|error| file_problem(out, error))
 }

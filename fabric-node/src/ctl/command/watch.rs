@@ -15,7 +15,7 @@ use crate::ctl::error::Problem;
 use crate::ctl::output::show::show;
 use crate::ctl::output::tables;
 
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows the counters, then their increase each second, until interrupted or until the output pipe is closed.
 pub(super) async fn drops(client: &Client, output: Output, out: &mut impl Write) -> Result<(), Problem> {
@@ -30,7 +30,7 @@ pub(super) async fn drops(client: &Client, output: Output, out: &mut impl Write)
 async fn watch(client: &Client, output: Output, out: &mut impl Write) -> Result<(), Problem> {
     let mut before: Vec<Drop> = client.get("/v1/drops").await?;
     show(out, output, &before, |drops| tables::drops(drops))?;
-    let mut tick = tokio::time::interval(EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     tick.tick().await;
     loop {

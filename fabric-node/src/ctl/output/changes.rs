@@ -16,7 +16,7 @@ use crate::api::types::changes::{
 /// The placeholder for an empty cell.
 const NONE: &str = "-";
 
-fn written(action: Written) -> &'static str {
+fn action_name(action: Written) -> &'static str {
     match action {
         Written::Created => "created",
         Written::Configured => "configured",
@@ -24,7 +24,7 @@ fn written(action: Written) -> &'static str {
     }
 }
 
-fn called(kind: &str, domain: &str, name: &str) -> String {
+fn title(kind: &str, domain: &str, name: &str) -> String {
     match kind {
         "Domain" => format!("Domain {name}"),
         kind => format!("{kind} {domain}/{name}"),
@@ -48,7 +48,7 @@ pub(crate) fn history(history: &History) -> String {
             entry.version.to_string(),
             entry.kind.clone(),
             entry.name.clone(),
-            format!("{}{gap}", written(entry.action)),
+            format!("{}{gap}", action_name(entry.action)),
             entry.author.clone(),
             entry.node_name.clone(),
             state.to_owned(),
@@ -79,7 +79,7 @@ pub(crate) fn diff(diff: &Diff) -> String {
 /// The differences of one object's manifest, in the format of `diff -u`.
 fn unified(diff: &Diff, object: &ObjectDiff) -> String {
     let ObjectDiff { kind, name, then, now } = object;
-    let title = called(kind, &diff.domain, name);
+    let title = title(kind, &diff.domain, name);
     let text = |side: &Option<Side>| {
         side.as_ref()
             .map(|side| manifest(&diff.domain, kind, name, side.spec.as_ref()))
@@ -100,7 +100,7 @@ pub(crate) fn pending(applied: &Applied) -> String {
                 .map(|spec| manifest(&it.domain, &it.kind, &it.name, Some(spec)))
                 .unwrap_or_default()
         });
-        let name = called(&it.kind, &it.domain, &it.name);
+        let name = title(&it.kind, &it.domain, &it.name);
         lines(&old, &new, &format!("{name}\tstored"), &format!("{name}\tmanifest"))
     });
     changed
@@ -161,8 +161,8 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
         let as_of = object.as_of.as_ref().map(|version| format!(", as {version}"));
         format!(
             "{}{would} {}{}\n",
-            called(&object.kind, domain, &object.name),
-            written(object.action),
+            title(&object.kind, domain, &object.name),
+            action_name(object.action),
             as_of.unwrap_or_default()
         )
     };
@@ -174,16 +174,19 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
 }
 
 pub(crate) fn conflicts(conflicts: &Conflicts) -> String {
-    let Conflicts { conflicts, void } = conflicts;
-    match conflicts.is_empty() && void.is_empty() {
+    let Conflicts {
+        conflicts,
+        void: void_versions,
+    } = conflicts;
+    match conflicts.is_empty() && void_versions.is_empty() {
         true => "none\n".to_owned(),
-        false => conflicts.iter().map(conflict).collect::<String>() + &self::void(void),
+        false => conflicts.iter().map(conflict).collect::<String>() + &discarded(void_versions),
     }
 }
 
 /// Formats the discarded writes of removed nodes.
-fn void(void: &[VoidVersion]) -> String {
-    if void.is_empty() {
+fn discarded(void_versions: &[VoidVersion]) -> String {
+    if void_versions.is_empty() {
         return String::new();
     }
     let row = |it: &VoidVersion| {
@@ -193,7 +196,7 @@ fn void(void: &[VoidVersion]) -> String {
             (false, None) => "writes it in a later release's format",
         };
         vec![
-            called(&it.kind, &it.domain, &it.name),
+            title(&it.kind, &it.domain, &it.name),
             it.version.to_string(),
             it.stamp.clone(),
             it.author.clone(),
@@ -202,7 +205,7 @@ fn void(void: &[VoidVersion]) -> String {
         ]
     };
     let header = ["OBJECT", "VERSION", "TIME", "AUTHOR", "NODE", "WHAT"];
-    let mut body = grid(&header, void.iter().map(row));
+    let mut body = grid(&header, void_versions.iter().map(row));
     body += "The nodes that accepted these writes were removed before a majority of the anchors saw them: the writes are \
      discarded.\nTo keep one, show it with `-o yaml` and apply it with `fabricctl apply -f FILE`.\nOther nodes may \
      list other writes.\n";
@@ -215,7 +218,7 @@ fn conflict(conflict: &Conflict) -> String {
         kind,
         name,
         version,
-        in_force,
+        in_force: applied,
         versions,
     } = conflict;
     let row = |(index, it): (usize, &ConflictVersion)| {
@@ -234,7 +237,7 @@ fn conflict(conflict: &Conflict) -> String {
         ]
     };
     let header = ["VERSION", "TIME", "AUTHOR", "NODE", "DIFFERS"];
-    let mut body = format!("Version:  {version}\nApplied:  {in_force}\n");
+    let mut body = format!("Version:  {version}\nApplied:  {applied}\n");
     body += &grid(&header, versions.iter().enumerate().map(row));
     let shown = versions.first().and_then(|version| version.spec.as_ref());
     for other in versions.iter().skip(1).filter(|other| other.spec.is_some()) {
@@ -250,7 +253,7 @@ fn conflict(conflict: &Conflict) -> String {
     body += &format!(
         "Resolve it with one of these:\n  fabricctl conflicts resolve {kind} {name}{place} --take VERSION\n  fabricctl apply -f FILE\n"
     );
-    section(&called(kind, domain, name), &body)
+    section(&title(kind, domain, name), &body)
 }
 
 pub(crate) fn resolved(resolved: &Resolved) -> String {
@@ -262,7 +265,7 @@ pub(crate) fn resolved(resolved: &Resolved) -> String {
         took,
     } = resolved;
     match deleted {
-        true => format!("{} deleted, as {took}\n", called(kind, domain, name)),
-        false => format!("{} configured, as {took}\n", called(kind, domain, name)),
+        true => format!("{} deleted, as {took}\n", title(kind, domain, name)),
+        false => format!("{} configured, as {took}\n", title(kind, domain, name)),
     }
 }

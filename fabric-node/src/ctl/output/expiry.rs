@@ -1,7 +1,7 @@
 //! Formats the time until a certificate expires.
 
 /// Formats the time in the largest unit that gives a value of at least 2, or as `expired`.
-pub(crate) fn left(seconds: u64) -> String {
+pub(crate) fn time_left(seconds: u64) -> String {
     match seconds {
         0 => "expired".to_owned(),
         1..120 => format!("{seconds}s"),
@@ -17,7 +17,10 @@ mod tests {
 
     #[test]
     fn unit_scales_with_remaining_time() {
-        let said = [0, 1, 119, 120, 7_199, 7_200, 172_799, 172_800, 90 * 86_400].map(left);
-        assert_eq!(said, ["expired", "1s", "119s", "2m", "119m", "2h", "47h", "2d", "90d"]);
+        let formatted = [0, 1, 119, 120, 7_199, 7_200, 172_799, 172_800, 90 * 86_400].map(time_left);
+        assert_eq!(
+            formatted,
+            ["expired", "1s", "119s", "2m", "119m", "2h", "47h", "2d", "90d"]
+        );
     }
 }

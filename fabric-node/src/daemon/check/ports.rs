@@ -41,7 +41,7 @@ async fn tunnel(port: u16, key: &str, node: Option<NodeId>) -> Outcome {
         Ok(Some((name, None))) => Outcome::Failed(format!(
             "{port}/udp is used by the tunnel device {name:?}: delete it, or change {key} on all hosts"
         )),
-        Err(error) => Outcome::Failed(super::chain(&error)),
+        Err(error) => Outcome::Failed(super::error_chain(&error)),
     }
 }
 

@@ -29,12 +29,12 @@ use crate::display::title;
 use crate::rpc;
 
 /// Timeout for all nodes to apply the change, if the request sets `wait`.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Above this size in bytes, parsing the manifests takes long enough to delay other tasks.
-const LARGE: usize = 64 * 1024;
+const LARGE_MANIFEST_BYTES: usize = 64 * 1024;
 
 /// What a dry run would have written to domains that have endpoints.
-type Unwritten = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
+type DryRunWrites = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
 
 /// The locks that keep a plan valid.
 type Locks<'a> = Vec<Box<dyn Send + 'a>>;
@@ -46,28 +46,28 @@ pub(crate) async fn apply(
     mut request: Apply,
     only_if: Option<Precondition>,
     replicas: usize,
-) -> Result<(Applied, Unwritten), ApiError> {
+) -> Result<(Applied, DryRunWrites), ApiError> {
     // A removed node refuses even a no-op, because its copy of the objects may be out of date.
     store.membership.check_member()?;
     let large = request.objects.len() > BATCH_RECORDS_MAX
-        || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE;
+        || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE_MANIFEST_BYTES;
     let documents = if large {
-        blocking(|| request::read(&request))
+        blocking(|| request::parse(&request))
     } else {
-        request::read(&request)
+        request::parse(&request)
     }?;
     request.objects = Vec::new();
-    let asked = request::asked(&documents, only_if)?;
+    let asked = request::preconditions(&documents, only_if)?;
     let located = |error| request::with_field_lines(error, &request.manifests);
     request::check_cluster_version(store, &documents).map_err(located)?;
-    replicas::check(&store.sight, replicas)?;
+    replicas::check(&store.views, replicas)?;
     documents
         .iter()
         .try_for_each(|it| author.check(it.object.domain.as_str(), true))?;
     let (mut plans, locks) = plan(store, author, &documents, &request).await.map_err(located)?;
     request.manifests = Vec::new();
     let guarded = write::guarded(&plans, &documents, asked);
-    let saw = version::check(store, &guarded)?;
+    let expected = version::check(store, &guarded)?;
     let warnings = plans
         .iter()
         .flat_map(|it| it.warnings(store).into_iter().chain(it.prefix_warnings(&documents)))
@@ -90,9 +90,9 @@ pub(crate) async fn apply(
     }
     let marks = write::write(
         store,
-        &store.sight.author(author),
+        &store.views.author(author),
         &mut plans,
-        (&guarded, saw),
+        (&guarded, expected),
         request.progress_id,
     )
     .await;
@@ -105,7 +105,7 @@ pub(crate) async fn apply(
         },
     );
     drop(locks);
-    applied.replicated = replicas::wait(&store.sight, &marks, replicas).await;
+    applied.replicated = replicas::wait(&store.views, &marks, replicas).await;
     if request.wait {
         let programmed = applied.programmed.insert(wait(store, &marks).await);
         if !programmed.unreachable.is_empty() {
@@ -115,7 +115,7 @@ pub(crate) async fn apply(
             ));
         }
     }
-    Ok((applied, Unwritten::new()))
+    Ok((applied, DryRunWrites::new()))
 }
 
 async fn plan<'a>(
@@ -142,16 +142,16 @@ async fn plan<'a>(
             locks,
         ));
     }
-    let verdicts = if let Some((turn, verdicts)) = store
+    let verdicts = if let Some((guard, verdicts)) = store
         .writes
-        .beside(&objects, |look| store.sight.with_catalogue(look))
+        .try_shared(&objects, |look| store.views.with_catalogue(look))
         .await
     {
-        locks.push(Box::new(turn));
+        locks.push(Box::new(guard));
         verdicts
     } else {
         locks.push(Box::new(store.writes.lock().await));
-        store.sight.with_catalogue(|catalogue| admit(catalogue, &objects))
+        store.views.with_catalogue(|catalogue| admit(catalogue, &objects))
     };
     Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, locks))
 }
@@ -165,7 +165,7 @@ fn plan_on_snapshot(
     documents: &[Document],
     prune: bool,
 ) -> Result<Vec<Plan>, ApiError> {
-    let mut catalogue = store.sight.with_catalogue(Catalogue::clone);
+    let mut catalogue = store.views.with_catalogue(Catalogue::clone);
     let pruned = if prune {
         plan::prune(&mut catalogue, &objects)?
     } else {
@@ -210,7 +210,7 @@ fn report(store: &ObjectStore, plans: Vec<Plan>, with_specs: bool) -> Applied {
                 .flatten()
                 .map(|it| json!(it)),
             after: with_specs.then(|| json!(object.spec)),
-            ..shown(change, version::held(store, &object.scope(), &object.key()))
+            ..applied_object(change, version::current(store, &object.scope(), &object.key()))
         });
     let pruned = plans
         .iter()
@@ -222,7 +222,7 @@ fn report(store: &ObjectStore, plans: Vec<Plan>, with_specs: bool) -> Applied {
     }
 }
 
-fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
+fn applied_object(change: &Change, version: Option<Version>) -> AppliedObject {
     AppliedObject {
         kind: change.object.kind().to_string(),
         domain: change.object.domain.to_string(),
@@ -241,5 +241,5 @@ fn shown(change: &Change, version: Option<Version>) -> AppliedObject {
 /// Waits for all nodes, because each stores every domain and may be the next to attach one of its endpoints.
 async fn wait(store: &ObjectStore, marks: &[Mark]) -> Programmed {
     let nodes: BTreeSet<NodeId> = store.membership.members().into_iter().map(|member| member.id).collect();
-    rpc::confirm(&store.context, marks, &nodes, Instant::now() + WAIT_MAX).await
+    rpc::confirm(&store.context, marks, &nodes, Instant::now() + WAIT_TIMEOUT).await
 }

@@ -65,9 +65,9 @@ pub(super) fn plans(
     documents: &[Document],
 ) -> Result<Vec<Plan>, ApiError> {
     let plans = admitted(verdicts, documents)?.into_iter().map(|(domain, mut changes)| {
-        changes.iter_mut().for_each(|change| settle(store, change));
+        changes.iter_mut().for_each(|change| mark_if_conflicted(store, change));
         let before = store
-            .sight
+            .views
             .with_catalogue(|it| it.domain(&domain).cloned())
             .unwrap_or_default();
         let pruned = pruned.remove(&domain).unwrap_or_default();
@@ -83,12 +83,12 @@ pub(super) fn plans(
 }
 
 /// Treats an unchanged object as changed if it has conflicting versions, because writing it resolves the conflict.
-fn settle(store: &ObjectStore, change: &mut Change) {
+fn mark_if_conflicted(store: &ObjectStore, change: &mut Change) {
     let (scope, key) = (change.object.scope(), change.object.key());
     if change.outcome == Outcome::Unchanged
         && store
             .membership
-            .read(|replica| version::disagree(replica, &scope, &key))
+            .read(|replica| version::has_conflict(replica, &scope, &key))
     {
         change.outcome = Outcome::Configured;
     }

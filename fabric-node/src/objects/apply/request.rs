@@ -15,7 +15,7 @@ use crate::display;
 use crate::objects::store::ObjectStore;
 
 /// Parses all documents of a request.
-pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
+pub(super) fn parse(request: &Apply) -> Result<Vec<Document>, ApiError> {
     let objects = request.objects.iter().enumerate();
     let objects = objects.map(|(index, object)| (format!("objects[{index}]"), Cow::from(object.to_string())));
     let texts = request
@@ -26,7 +26,7 @@ pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
     for (source, text) in texts.chain(objects) {
         match manifest::parse(&source, &text) {
             Ok(read) => documents.extend(read),
-            Err(errors) => wrong.extend(errors.iter().map(unread)),
+            Err(errors) => wrong.extend(errors.iter().map(parse_error_detail)),
         }
     }
     if !wrong.is_empty() {
@@ -46,7 +46,7 @@ pub(super) fn read(request: &Apply) -> Result<Vec<Document>, ApiError> {
 }
 
 /// The write preconditions, by document index. `only_if` requires a request with exactly one document.
-pub(super) fn asked(
+pub(super) fn preconditions(
     documents: &[Document],
     only_if: Option<Precondition>,
 ) -> Result<Vec<(usize, Precondition)>, ApiError> {
@@ -59,7 +59,7 @@ pub(super) fn asked(
             Some(Err(error)) => wrong.push(Detail {
                 field: Some("version".to_owned()),
                 message: NotAVersion::to_string(&error),
-                ..place(document)
+                ..location(document)
             }),
         }
     }
@@ -101,7 +101,7 @@ pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document])
                      `fabricctl cluster upgrade --finish` on an anchor",
                     cluster.agreed
                 ),
-                ..place(document)
+                ..location(document)
             }
         })
     };
@@ -132,7 +132,7 @@ pub(super) fn admitted(verdicts: Verdicts, documents: &[Document]) -> Result<Vec
     }
     wrong.sort_by_key(|refusal| refusal.index);
     Err(invalid(
-        wrong.iter().map(|refusal| refused(refusal, documents)).collect(),
+        wrong.iter().map(|refusal| refusal_detail(refusal, documents)).collect(),
     ))
 }
 
@@ -163,7 +163,7 @@ fn invalid(details: Vec<Detail>) -> ApiError {
     }
 }
 
-fn unread(error: &ManifestError) -> Detail {
+fn parse_error_detail(error: &ManifestError) -> Detail {
     Detail {
         source: Some(error.place.file.to_string()),
         document: error.place.document,
@@ -175,16 +175,16 @@ fn unread(error: &ManifestError) -> Detail {
     }
 }
 
-fn refused(refusal: &Refusal, documents: &[Document]) -> Detail {
+fn refusal_detail(refusal: &Refusal, documents: &[Document]) -> Detail {
     Detail {
         field: Some(refusal.path.clone()).filter(|path| !path.is_empty()),
         message: refusal.rule.to_string(),
-        ..documents.get(refusal.index).map(place).unwrap_or_default()
+        ..documents.get(refusal.index).map(location).unwrap_or_default()
     }
 }
 
 /// An error detail that locates a document and its object.
-pub(super) fn place(document: &Document) -> Detail {
+pub(super) fn location(document: &Document) -> Detail {
     Detail {
         source: Some(document.place.file.to_string()),
         document: document.place.document,
@@ -206,7 +206,7 @@ mod tests {
 
     use super::*;
     use crate::api::types::Action;
-    use crate::objects::apply::shown;
+    use crate::objects::apply::applied_object;
 
     fn request(text: &str) -> Apply {
         let manifest = Manifest {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     fn verdict(catalogue: &Catalogue, text: &str) -> Result<usize, ApiError> {
-        let documents = read(&request(text))?;
+        let documents = parse(&request(text))?;
         let objects: Vec<Object> = documents.iter().map(|document| document.object.clone()).collect();
         Ok(admitted(admit(catalogue, &objects), &documents)?
             .into_iter()
@@ -265,34 +265,34 @@ mod tests {
     fn valid_object_is_admitted_and_reapply_is_unchanged() {
         let mut catalogue = Catalogue::default();
         assert_eq!(verdict(&catalogue, RED), Ok(1));
-        let object = read(&request(RED)).expect("read").remove(0).object;
+        let object = parse(&request(RED)).expect("read").remove(0).object;
         catalogue.insert(object.clone(), Stamp::default());
         let verdicts = admit(&catalogue, &[object]);
         let changes = verdicts.into_values().next().expect("one domain").expect("admitted");
-        assert_eq!(shown(&changes[0], None).action, Action::Unchanged);
+        assert_eq!(applied_object(&changes[0], None).action, Action::Unchanged);
     }
 
     #[test]
     fn json_objects_are_accepted_and_empty_input_is_rejected() {
         let object = serde_json::json!({"kind": "Domain", "name": "red", "spec": {"defaultPolicy": "allow"}});
-        let read_ = read(&Apply {
+        let read_ = parse(&Apply {
             objects: vec![object],
             ..Apply::default()
         })
         .expect("read");
         assert_eq!(read_[0].object.name.as_str(), "red");
         let wrong = serde_json::json!({"kind": "Domain", "name": "red", "spec": {"polizy": 1}});
-        let error = read(&Apply {
+        let error = parse(&Apply {
             objects: vec![wrong],
             ..Apply::default()
         })
         .expect_err("unknown field");
         assert_eq!(error.details[0].source.as_deref(), Some("objects[0]"));
-        let empty = read(&request("---\n")).expect_err("empty");
+        let empty = parse(&request("---\n")).expect_err("empty");
         assert_eq!(empty.code, Code::InvalidManifest);
         assert_eq!(empty.details[0].source.as_deref(), Some("red.yaml"));
         assert_eq!(
-            read(&Apply::default()).expect_err("nothing").code,
+            parse(&Apply::default()).expect_err("nothing").code,
             Code::InvalidManifest
         );
     }

@@ -9,7 +9,7 @@ use overlay::admission::Outcome;
 use overlay::manifest::Document;
 
 use super::plan::Plan;
-use super::request::place;
+use super::request::location;
 use crate::api::types::Progress;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::Precondition;
@@ -32,8 +32,8 @@ pub(super) fn guarded(plans: &[Plan], documents: &[Document], asked: Vec<(usize,
         .map(|(it, asked)| Guarded {
             scope: it.object.scope(),
             key: it.object.key(),
-            asked,
-            place: place(it),
+            precondition: asked,
+            location: location(it),
         })
         .collect()
 }
@@ -43,13 +43,13 @@ pub(super) async fn write(
     store: &ObjectStore,
     author: &str,
     plans: &mut [Plan],
-    (guarded, saw): (&[Guarded], Vec<ExpectedVersions>),
+    (guarded, preconditions): (&[Guarded], Vec<ExpectedVersions>),
     id: Option<u32>,
 ) -> Result<Vec<Mark>, ApiError> {
-    let mut saw: BTreeMap<_, _> = guarded
+    let mut preconditions: BTreeMap<_, _> = guarded
         .iter()
         .map(|it| (it.scope.clone(), it.key.clone()))
-        .zip(saw)
+        .zip(preconditions)
         .collect();
     let total = plans.iter().flat_map(|it| &it.order.batches).map(Vec::len).sum();
     let (mut progress, mut marks) = (Progress { written: 0, total }, Vec::new());
@@ -67,38 +67,38 @@ pub(super) async fn write(
             .map(|it| it.object.key())
             .collect();
         for batch in std::mem::take(&mut order.batches) {
-            let (count, saw) = (
+            let (count, preconditions) = (
                 batch.len(),
                 batch
                     .iter()
-                    .filter_map(|(key, _)| saw.remove(&(scope.clone(), key.clone())))
+                    .filter_map(|(key, _)| preconditions.remove(&(scope.clone(), key.clone())))
                     .collect(),
             );
             keys.extend(batch.last().map(|(key, _)| key.clone()));
             let writes = batch
                 .into_iter()
                 .map(|(key, body)| IntentWrite {
-                    body: body.map(|it| version::follow(store, &scope, &key, it)),
+                    body: body.map(|it| version::inherit_age(store, &scope, &key, it)),
                     key,
                 })
                 .collect();
             let written = store
                 .membership
-                .write_intent_if(scope.clone(), author, writes, saw)
+                .write_intent_if(scope.clone(), author, writes, preconditions)
                 .await;
-            written.map_err(|error| partly(version::unwritten(store, error, guarded), &scope, progress))?;
+            written.map_err(|error| with_progress(version::write_error(store, error, guarded), &scope, progress))?;
             progress.written += count;
             store.progress.set(id, Some(progress));
         }
         if progress.written > before {
             tracing::info!(%author, %domain, objects = progress.written - before, "applied");
         }
-        marks.push(store.sight.versions(&scope, keys));
+        marks.push(store.views.versions(&scope, keys));
     }
     Ok(marks)
 }
 
-fn partly(error: ApiError, domain: &Scope, Progress { written, total }: Progress) -> ApiError {
+fn with_progress(error: ApiError, domain: &Scope, Progress { written, total }: Progress) -> ApiError {
     let state = match written {
         0 => "nothing was changed".to_owned(),
         _ => format!("{written} of {total} changes were written; repeat the apply to complete it"),

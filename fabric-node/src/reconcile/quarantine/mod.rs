@@ -33,7 +33,7 @@ pub(crate) use self::ledger::Entry;
 use self::ledger::{FORMAT, Ledger};
 use crate::wallclock;
 
-const HANDLING: &str = "handling.json";
+const MARKER: &str = "handling.json";
 const LEDGER: &str = "quarantine.json";
 /// Larger files are ignored.
 const FILE_MAX: u64 = 4 * 1024 * 1024;
@@ -41,7 +41,7 @@ const FILE_MAX: u64 = 4 * 1024 * 1024;
 /// The error for an attempt to process a quarantined domain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it is in quarantine: handling it ended in a crash {crashes} times ({why}); `fabricctl quarantine list`")]
-pub(crate) struct Held {
+pub(crate) struct QuarantinedError {
     crashes: u32,
     why: String,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Quarantine(Arc<Shared>);
 struct Shared {
     directory: PathBuf,
     /// The marker file. `None` if it could not be opened, in which case process deaths go undetected.
-    handling: Option<File>,
+    marker: Option<File>,
     ledger: Mutex<Ledger>,
     released: Mutex<Vec<DomainName>>,
     changed: Notify,
@@ -67,7 +67,7 @@ struct Shared {
 
 /// The content of the marker file.
 #[derive(Debug, Serialize, Deserialize)]
-struct Handling {
+struct Marker {
     domain: DomainName,
     root: String,
 }
@@ -80,54 +80,54 @@ impl Quarantine {
         if ledger.format != FORMAT {
             ledger = Ledger::default();
         }
-        let path = directory.join(HANDLING);
-        let found: Option<Handling> = read(&path);
+        let path = directory.join(MARKER);
+        let found: Option<Marker> = read(&path);
         let opened = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .mode(0o600)
             .open(&path);
-        let handling = opened.inspect_err(|error| unwritten(&path, error)).ok();
+        let handling = opened.inspect_err(|error| log_write_error(&path, error)).ok();
         let quarantine = Self(Arc::new(Shared {
             directory: directory.to_owned(),
-            handling,
+            marker: handling,
             ledger: Mutex::new(ledger),
             released: Mutex::default(),
             changed: Notify::new(),
         }));
-        if let Some(Handling { domain, root }) = found {
+        if let Some(Marker { domain, root }) = found {
             tracing::warn!(%domain, "the last run ended while it handled this domain");
             let why = "the daemon ended while it handled the domain".to_owned();
-            quarantine.0.crashed(&domain, root, why);
+            quarantine.0.record_crash(&domain, root, why);
         }
-        quarantine.0.clear();
+        quarantine.0.clear_marker();
         quarantine
     }
 
     /// Writes the marker before a domain is processed. Fails if the domain is quarantined.
-    pub(crate) fn begin(&self, domain: &DomainName, root: Digest) -> Result<UnderWay, Held> {
+    pub(crate) fn begin(&self, domain: &DomainName, root: Digest) -> Result<Attempt, QuarantinedError> {
         let root = root.to_string();
-        if let Some(entry) = self.0.ledger().held(domain, &root, wallclock::since_epoch()) {
-            return Err(Held {
+        if let Some(entry) = self.0.ledger().blocking_entry(domain, &root, wallclock::since_epoch()) {
+            return Err(QuarantinedError {
                 crashes: entry.crashes,
                 why: entry.why.clone(),
             });
         }
-        let under_way = UnderWay {
+        let under_way = Attempt {
             shared: self.0.clone(),
             domain: domain.clone(),
             root,
             is_open: true,
         };
-        self.0.note(&under_way.domain, &under_way.root);
+        self.0.write_marker(&under_way.domain, &under_way.root);
         Ok(under_way)
     }
 
     /// The quarantined domains.
-    pub(crate) fn held(&self) -> Vec<(DomainName, Entry)> {
+    pub(crate) fn list(&self) -> Vec<(DomainName, Entry)> {
         let ledger = self.0.ledger();
-        let held = ledger.entries.iter().filter(|(_, entry)| entry.is_held());
+        let held = ledger.entries.iter().filter(|(_, entry)| entry.is_quarantined());
         held.map(|(domain, entry)| (domain.clone(), entry.clone())).collect()
     }
 
@@ -135,9 +135,9 @@ impl Quarantine {
     pub(crate) fn release(&self, domain: &DomainName) -> bool {
         let was_held = {
             let mut ledger = self.0.ledger();
-            let was_held = ledger.entries.get(domain).is_some_and(Entry::is_held);
+            let was_held = ledger.entries.get(domain).is_some_and(Entry::is_quarantined);
             ledger.entries.remove(domain);
-            self.0.keep(&ledger);
+            self.0.save_ledger(&ledger);
             was_held
         };
         if was_held {
@@ -162,32 +162,33 @@ impl Quarantine {
 /// A guard that is held while a domain is processed. Dropping it during a panic counts as a crash; dropping it because
 /// the task was cancelled does not.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct Attempt {
     shared: Arc<Shared>,
     domain: DomainName,
     root: String,
     is_open: bool,
 }
 
-impl UnderWay {
+impl Attempt {
     /// Runs a pure computation, and catches and records a panic. After a panic, the caller must discard any state that
     /// `work` modified.
-    pub(crate) fn contain<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Panicked> {
+    pub(crate) fn catch_panic<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Panicked> {
         catch_unwind(AssertUnwindSafe(work)).map_err(|payload| {
-            let why = words(payload.as_ref());
+            let why = panic_message(payload.as_ref());
             let end = Panicked(why);
-            self.shared.crashed(&self.domain, self.root.clone(), end.to_string());
+            self.shared
+                .record_crash(&self.domain, self.root.clone(), end.to_string());
             self.close();
             end
         })
     }
 
     /// Ends an attempt that did not crash. Success also clears the domain's crash history.
-    pub(crate) fn over(mut self, is_done: bool) {
+    pub(crate) fn finish(mut self, is_done: bool) {
         if self.is_open && is_done {
             let mut ledger = self.shared.ledger();
             if ledger.entries.remove(&self.domain).is_some() {
-                self.shared.keep(&ledger);
+                self.shared.save_ledger(&ledger);
             }
         }
         self.close();
@@ -195,16 +196,16 @@ impl UnderWay {
 
     fn close(&mut self) {
         if std::mem::take(&mut self.is_open) {
-            self.shared.clear();
+            self.shared.clear_marker();
         }
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for Attempt {
     fn drop(&mut self) {
         if self.is_open && std::thread::panicking() {
             let why = "handling it panicked, see the log".to_owned();
-            self.shared.crashed(&self.domain, self.root.clone(), why);
+            self.shared.record_crash(&self.domain, self.root.clone(), why);
         }
         self.close();
     }
@@ -215,37 +216,37 @@ impl Shared {
         lock(&self.ledger)
     }
 
-    fn crashed(&self, domain: &DomainName, root: String, why: String) {
+    fn record_crash(&self, domain: &DomainName, root: String, why: String) {
         let mut ledger = self.ledger();
-        ledger.crashed(domain, root, why, wallclock::since_epoch());
-        self.keep(&ledger);
-        if let Some(entry) = ledger.entries.get(domain).filter(|entry| entry.is_held()) {
+        ledger.record_crash(domain, root, why, wallclock::since_epoch());
+        self.save_ledger(&ledger);
+        if let Some(entry) = ledger.entries.get(domain).filter(|entry| entry.is_quarantined()) {
             tracing::error!(%domain, crashes = entry.crashes, why = entry.why, "in quarantine: processing resumes some time after the domain changes, or when it is released");
         }
     }
 
     /// Writes the marker in a single call, so that a dying process cannot leave a partial one.
-    fn note(&self, domain: &DomainName, root: &str) {
-        let row = Handling {
+    fn write_marker(&self, domain: &DomainName, root: &str) {
+        let row = Marker {
             domain: domain.clone(),
             root: root.to_owned(),
         };
         let written = serde_json::to_vec(&row).map_err(io::Error::other);
-        let Some(file) = &self.handling else { return };
+        let Some(file) = &self.marker else { return };
         if let Err(error) = written.and_then(|bytes| file.write_all_at(&bytes, 0)) {
-            unwritten(&self.directory.join(HANDLING), &error);
+            log_write_error(&self.directory.join(MARKER), &error);
         }
     }
 
-    fn clear(&self) {
-        let Some(file) = &self.handling else { return };
+    fn clear_marker(&self) {
+        let Some(file) = &self.marker else { return };
         if let Err(error) = file.set_len(0) {
-            unwritten(&self.directory.join(HANDLING), &error);
+            log_write_error(&self.directory.join(MARKER), &error);
         }
     }
 
     /// Atomically replaces the ledger on disk.
-    fn keep(&self, ledger: &Ledger) {
+    fn save_ledger(&self, ledger: &Ledger) {
         let (path, draft) = (self.directory.join(LEDGER), self.directory.join("quarantine.json.new"));
         let written = serde_json::to_vec_pretty(ledger).map_err(io::Error::other);
         let written = written.and_then(|bytes| {
@@ -259,14 +260,14 @@ impl Shared {
             std::fs::rename(&draft, &path)
         });
         if let Err(error) = written {
-            unwritten(&path, &error);
+            log_write_error(&path, &error);
         }
     }
 }
 
 /// Deletes the quarantine files of a node that has left its cluster.
-pub(crate) fn forget(directory: &Path) -> io::Result<()> {
-    for name in [HANDLING, LEDGER, "quarantine.json.new"] {
+pub(crate) fn remove_files(directory: &Path) -> io::Result<()> {
+    for name in [MARKER, LEDGER, "quarantine.json.new"] {
         match std::fs::remove_file(directory.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -286,14 +287,14 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
 
 /// Fuzz target: parses arbitrary bytes as a marker and as a ledger, and queries the ledger.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn read_notes(bytes: &[u8]) {
-    let _handling = serde_json::from_slice::<Handling>(bytes);
+pub(crate) fn fuzz_files(bytes: &[u8]) {
+    let _handling = serde_json::from_slice::<Marker>(bytes);
     let Ok(ledger) = serde_json::from_slice::<Ledger>(bytes) else {
         return;
     };
     for (domain, entry) in &ledger.entries {
-        let _held = ledger.held(domain, &entry.root, wallclock::since_epoch());
-        let _other = ledger.held(domain, "", wallclock::since_epoch());
+        let _held = ledger.blocking_entry(domain, &entry.root, wallclock::since_epoch());
+        let _other = ledger.blocking_entry(domain, "", wallclock::since_epoch());
     }
     let again = serde_json::to_vec(&ledger).unwrap_or_default();
     assert_eq!(serde_json::from_slice(&again).ok(), Some(ledger));
@@ -301,12 +302,12 @@ pub(crate) fn read_notes(bytes: &[u8]) {
 
 /// Fuzz seeds: a ledger and a marker.
 #[cfg(test)]
-pub(crate) fn some_notes() -> Vec<Vec<u8>> {
+pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
     let domain: DomainName = "red".parse().expect("a valid name");
     let mut ledger = Ledger::default();
     let at = std::time::Duration::from_millis(1_000);
-    ledger.crashed(&domain, "ab12".to_owned(), "it panicked".to_owned(), at);
-    let handling = Handling {
+    ledger.record_crash(&domain, "ab12".to_owned(), "it panicked".to_owned(), at);
+    let handling = Marker {
         domain,
         root: "ab12".to_owned(),
     };
@@ -316,12 +317,12 @@ pub(crate) fn some_notes() -> Vec<Vec<u8>> {
     ]
 }
 
-fn unwritten(path: &Path, error: &io::Error) {
+fn log_write_error(path: &Path, error: &io::Error) {
     tracing::warn!(path = %path.display(), %error, "cannot record crashes");
 }
 
 /// Extracts the message from a panic payload.
-fn words(payload: &(dyn Any + Send)) -> String {
+fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".to_owned())

@@ -13,30 +13,32 @@ fn root(of: &str) -> Digest {
 }
 
 /// Processes a domain as the daemon does, with a consumer that panics if the content contains `poison`.
-fn hand_over(quarantine: &Quarantine, domain: &DomainName, says: &str) -> Result<usize, String> {
-    let mut under_way = quarantine.begin(domain, root(says)).map_err(|held| held.to_string())?;
-    let consumed = under_way.contain(|| match says.contains("poison") {
-        true => panic!("a rule without a port: {}", says.len()),
-        false => says.len(),
+fn process(quarantine: &Quarantine, domain: &DomainName, content: &str) -> Result<usize, String> {
+    let mut under_way = quarantine
+        .begin(domain, root(content))
+        .map_err(|held| held.to_string())?;
+    let consumed = under_way.catch_panic(|| match content.contains("poison") {
+        true => panic!("a rule without a port: {}", content.len()),
+        false => content.len(),
     });
-    under_way.over(consumed.is_ok());
+    under_way.finish(consumed.is_ok());
     consumed.map_err(|panicked| panicked.to_string())
 }
 
 /// Simulates a process that dies while it processes a domain.
-fn dies_with(directory: &Path, domain: &DomainName, says: &str) -> Result<(), Held> {
-    let under_way = Quarantine::open(directory).begin(domain, root(says))?;
+fn die_while_processing(directory: &Path, domain: &DomainName, content: &str) -> Result<(), QuarantinedError> {
+    let under_way = Quarantine::open(directory).begin(domain, root(content))?;
     std::mem::forget(under_way);
     Ok(())
 }
 
 /// Simulates the passage of time by backdating all crashes.
-fn later(quarantine: &Quarantine, by: Duration) {
+fn advance_time(quarantine: &Quarantine, by: Duration) {
     let mut ledger = quarantine.0.ledger();
     for entry in ledger.entries.values_mut() {
         entry.at_ms -= u64::try_from(by.as_millis()).expect("the duration fits in 64 bits");
     }
-    quarantine.0.keep(&ledger);
+    quarantine.0.save_ledger(&ledger);
 }
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -46,11 +48,13 @@ fn retry_backoff_doubles_up_to_an_hour() {
     let mut ledger = Ledger::default();
     let start = Duration::from_secs(1_000_000_000);
     let held = |ledger: &Ledger, root: &str, after: u64| {
-        ledger.held(&red(), root, start + Duration::from_secs(after)).is_some()
+        ledger
+            .blocking_entry(&red(), root, start + Duration::from_secs(after))
+            .is_some()
     };
     let mut waits = Vec::new();
     for ends in 1..40 {
-        ledger.crashed(&red(), "a".to_owned(), String::new(), start);
+        ledger.record_crash(&red(), "a".to_owned(), String::new(), start);
         if ends < 2 {
             assert!(!held(&ledger, "a", 0));
             continue;
@@ -68,7 +72,7 @@ fn retry_backoff_doubles_up_to_an_hour() {
     assert!(waits[8..].iter().all(|wait| *wait == 3600));
     let before = start - HOUR;
     assert!(
-        ledger.held(&red(), "b", before).is_none(),
+        ledger.blocking_entry(&red(), "b", before).is_none(),
         "a backward clock step ends the backoff"
     );
 }
@@ -79,37 +83,37 @@ fn two_panics_quarantine_only_that_domain() {
     let quarantine = Quarantine::open(directory.path());
     let blue: DomainName = "blue".parse().expect("a name");
     let panicked = Err("handling it panicked: a rule without a port: 6".to_owned());
-    assert_eq!(hand_over(&quarantine, &red(), "poison"), panicked);
-    assert_eq!(quarantine.held(), [], "one crash does not quarantine");
-    assert_eq!(hand_over(&quarantine, &red(), "poison"), panicked);
-    let held = hand_over(&quarantine, &red(), "poison").expect_err("quarantined");
+    assert_eq!(process(&quarantine, &red(), "poison"), panicked);
+    assert_eq!(quarantine.list(), [], "one crash does not quarantine");
+    assert_eq!(process(&quarantine, &red(), "poison"), panicked);
+    let held = process(&quarantine, &red(), "poison").expect_err("quarantined");
     assert!(
         held.contains("in quarantine") && held.contains("2 times") && held.contains("without a port"),
         "{held}"
     );
-    assert_eq!(hand_over(&quarantine, &blue, "fine"), Ok(4));
+    assert_eq!(process(&quarantine, &blue, "fine"), Ok(4));
     // The quarantine survives a restart.
     drop(quarantine);
     let quarantine = Quarantine::open(directory.path());
-    assert!(hand_over(&quarantine, &red(), "poison").is_err_and(|why| why.contains("in quarantine")));
-    let entries = quarantine.held();
+    assert!(process(&quarantine, &red(), "poison").is_err_and(|why| why.contains("in quarantine")));
+    let entries = quarantine.list();
     assert_eq!(entries.len(), 1);
     assert_eq!((&entries[0].0, entries[0].1.crashes), (&red(), 2));
 
     // Changed records get one attempt after the backoff, and another crash is counted.
-    assert!(hand_over(&quarantine, &red(), "still poison").is_err_and(|why| why.contains("2 times")));
-    later(&quarantine, HOUR);
-    assert_eq!(hand_over(&quarantine, &red(), "still poison").map_err(|_| ()), Err(()));
-    assert!(hand_over(&quarantine, &red(), "still poison").is_err_and(|why| why.contains("3 times")));
-    later(&quarantine, HOUR);
-    assert_eq!(hand_over(&quarantine, &red(), "mended"), Ok(6));
-    assert_eq!(quarantine.held(), []);
+    assert!(process(&quarantine, &red(), "still poison").is_err_and(|why| why.contains("2 times")));
+    advance_time(&quarantine, HOUR);
+    assert_eq!(process(&quarantine, &red(), "still poison").map_err(|_| ()), Err(()));
+    assert!(process(&quarantine, &red(), "still poison").is_err_and(|why| why.contains("3 times")));
+    advance_time(&quarantine, HOUR);
+    assert_eq!(process(&quarantine, &red(), "mended"), Ok(6));
+    assert_eq!(quarantine.list(), []);
     assert_eq!(
-        hand_over(&quarantine, &red(), "poison"),
+        process(&quarantine, &red(), "poison"),
         panicked,
         "the count starts over"
     );
-    assert_eq!(quarantine.held(), []);
+    assert_eq!(quarantine.list(), []);
 }
 
 #[test]
@@ -118,12 +122,12 @@ fn release_allows_another_attempt() {
     let quarantine = Quarantine::open(directory.path());
     assert!(!quarantine.release(&red()), "not quarantined yet");
     for _ in 0..2 {
-        drop(hand_over(&quarantine, &red(), "poison"));
+        drop(process(&quarantine, &red(), "poison"));
     }
     assert!(quarantine.release(&red()));
-    assert_eq!(quarantine.held(), []);
+    assert_eq!(quarantine.list(), []);
     assert_eq!(futures::executor::block_on(quarantine.released()), [red()]);
-    assert!(hand_over(&quarantine, &red(), "poison").is_err_and(|why| why.contains("panicked")));
+    assert!(process(&quarantine, &red(), "poison").is_err_and(|why| why.contains("panicked")));
     assert_eq!(
         Quarantine::open(directory.path()).0.ledger().entries[&red()].crashes,
         1,
@@ -135,14 +139,14 @@ fn release_allows_another_attempt() {
 fn process_deaths_count_and_success_resets_the_count() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = directory.path();
-    assert_eq!(dies_with(at, &red(), "a"), Ok(()));
+    assert_eq!(die_while_processing(at, &red(), "a"), Ok(()));
     assert_eq!(
-        hand_over(&Quarantine::open(at), &red(), "a"),
+        process(&Quarantine::open(at), &red(), "a"),
         Ok(1),
         "one death does not quarantine"
     );
-    for says in ["a", "b"] {
-        assert_eq!(dies_with(at, &red(), says), Ok(()), "{says}");
+    for content in ["a", "b"] {
+        assert_eq!(die_while_processing(at, &red(), content), Ok(()), "{content}");
     }
     let quarantine = Quarantine::open(at);
     let held = quarantine
@@ -157,8 +161,8 @@ fn process_deaths_count_and_success_resets_the_count() {
         quarantine.begin(&red(), root("c")).is_err(),
         "changed records wait for the backoff"
     );
-    later(&quarantine, HOUR);
-    assert_eq!(hand_over(&quarantine, &red(), "c"), Ok(1));
+    advance_time(&quarantine, HOUR);
+    assert_eq!(process(&quarantine, &red(), "c"), Ok(1));
     assert_eq!(Quarantine::open(at).0.ledger().entries.len(), 0);
 }
 
@@ -168,8 +172,8 @@ fn panic_and_process_death_add_up() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = directory.path();
         let panics =
-            || assert!(hand_over(&Quarantine::open(at), &red(), "poison").is_err_and(|why| why.contains("panicked")));
-        let dies = || assert_eq!(dies_with(at, &red(), "poison"), Ok(()));
+            || assert!(process(&Quarantine::open(at), &red(), "poison").is_err_and(|why| why.contains("panicked")));
+        let dies = || assert_eq!(die_while_processing(at, &red(), "poison"), Ok(()));
         if panics_first {
             panics();
             dies();
@@ -178,7 +182,7 @@ fn panic_and_process_death_add_up() {
             panics();
         }
         let quarantine = Quarantine::open(at);
-        assert_eq!(quarantine.held()[0].1.crashes, 2);
+        assert_eq!(quarantine.list()[0].1.crashes, 2);
         assert!(quarantine.begin(&red(), root("poison")).is_err());
     }
 }
@@ -202,29 +206,29 @@ async fn task_panic_counts_but_cancellation_does_not() {
         let panicked = tokio::spawn(within(quarantine.clone(), true)).await;
         assert!(panicked.is_err_and(|error| error.is_panic()));
     }
-    assert_eq!(quarantine.held().len(), 1);
+    assert_eq!(quarantine.list().len(), 1);
     // The marker was cleared, so the next start does not count the panic again.
-    assert_eq!(Quarantine::open(directory.path()).held()[0].1.crashes, 2);
+    assert_eq!(Quarantine::open(directory.path()).list()[0].1.crashes, 2);
 }
 
 #[test]
 fn corrupt_or_missing_files_do_not_block_domains() {
     let directory = tempfile::tempdir().expect("a directory");
     for (name, text) in [
-        (HANDLING, "{\"domain\":\"red\""),
+        (MARKER, "{\"domain\":\"red\""),
         (LEDGER, "[]"),
         (LEDGER, "{\"format\": 9, \"entries\": {}}"),
     ] {
         std::fs::write(directory.path().join(name), text).expect("written");
-        assert_eq!(hand_over(&Quarantine::open(directory.path()), &red(), "fine"), Ok(4));
+        assert_eq!(process(&Quarantine::open(directory.path()), &red(), "fine"), Ok(4));
     }
     let nowhere = Quarantine::open(&directory.path().join("nowhere"));
-    assert_eq!(hand_over(&nowhere, &red(), "fine"), Ok(4));
+    assert_eq!(process(&nowhere, &red(), "fine"), Ok(4));
     for _ in 0..2 {
-        drop(hand_over(&nowhere, &red(), "poison"));
+        drop(process(&nowhere, &red(), "poison"));
     }
-    assert_eq!(nowhere.held().len(), 1, "the in-memory ledger still works");
-    forget(directory.path()).expect("the files are removed");
+    assert_eq!(nowhere.list().len(), 1, "the in-memory ledger still works");
+    remove_files(directory.path()).expect("the files are removed");
     assert_eq!(std::fs::read_dir(directory.path()).expect("readable").count(), 0);
-    forget(directory.path()).expect("removing missing files succeeds");
+    remove_files(directory.path()).expect("removing missing files succeeds");
 }

@@ -60,7 +60,7 @@ async fn race(request: &Message, mut servers: Vec<SocketAddr>) -> Option<Message
     loop {
         if let Some(server) = waiting.next() {
             silent.push(server);
-            running.push(async move { (server, ask(request, server).await) });
+            running.push(async move { (server, query_forwarder(request, server).await) });
         }
         tokio::select! {
             finished = running.next() => match finished? {
@@ -97,7 +97,7 @@ fn name_servers(resolv_conf: &str) -> Vec<SocketAddr> {
 }
 
 /// One forwarder's answer, unless it fails or refuses.
-async fn ask(request: &Message, server: SocketAddr) -> Option<Message> {
+async fn query_forwarder(request: &Message, server: SocketAddr) -> Option<Message> {
     let mut request = request.clone();
     let mut reply = over_udp(&request, server).await?;
     if matches!(

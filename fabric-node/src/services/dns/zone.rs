@@ -17,7 +17,7 @@ const TTL: u32 = 30;
 const NEGATIVE_TTL: u32 = 5;
 /// The largest UDP payload that fits every MTU.
 pub(super) const PAYLOAD_MAX: u16 = 1232;
-const ALIASES_MAX: usize = 8;
+const CNAME_CHAIN_MAX: usize = 8;
 
 pub(crate) struct Answer {
     pub(crate) response: Message,
@@ -109,7 +109,7 @@ impl Answer {
     }
 
     fn resolve(&mut self, zone: &Zone<'_>, mut query: Query) -> ResponseCode {
-        for _ in 0..ALIASES_MAX {
+        for _ in 0..CNAME_CHAIN_MAX {
             let (code, mut records) = match zone.find(&query.name) {
                 Lookup::Found(records) => (ResponseCode::NoError, records),
                 Lookup::Missing => (ResponseCode::NXDomain, Vec::new()),
@@ -126,8 +126,8 @@ impl Answer {
                 self.response.authorities.extend(zone.negative(&query.name));
             }
             // Round robin, for clients that take the first address.
-            let turn = usize::from(self.response.metadata.id) % records.len().max(1);
-            records.rotate_left(turn);
+            let offset = usize::from(self.response.metadata.id) % records.len().max(1);
+            records.rotate_left(offset);
             self.response.answers.extend(
                 records
                     .into_iter()
@@ -223,7 +223,7 @@ impl Zone<'_> {
         let local: Box<_> = addresses
             .iter()
             .copied()
-            .filter(|it| self.network.server(*it).is_some())
+            .filter(|it| self.network.service_address(*it).is_some())
             .collect();
         if local.is_empty() { addresses } else { local }
     }
@@ -240,7 +240,7 @@ impl Zone<'_> {
                 .domain
                 .networks
                 .values()
-                .any(|network| network.server(address).is_some()) =>
+                .any(|network| network.service_address(address).is_some()) =>
             {
                 Lookup::Missing
             }

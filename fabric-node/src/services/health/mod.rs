@@ -25,17 +25,17 @@ use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::directory::Content;
 
 /// Delay that batches results, to limit the rate of fact writes.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The task of each target and its latest result. Load balancers with the same check share one.
 type Running = HashMap<Target, (AbortOnDropHandle<()>, Option<bool>)>;
 
 pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, replies: Replies) {
-    let (mut force, mut running) = (local.context.reconcile.force(), Running::new());
+    let (mut applied, mut running) = (local.context.reconcile.applied(), Running::new());
     let (report, mut results) = mpsc::unbounded_channel();
     // The first pass covers all domains, to withdraw the results of an earlier run of the daemon.
-    let mut published = local.sight.domains();
+    let mut published = local.views.domains();
     loop {
         let (wanted, mut before) = (
             targets(&local.context.reconcile.directory.read()),
@@ -72,10 +72,10 @@ pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, 
                 Err(error) => tracing::warn!(%domain, error = error.message, "cannot publish health checks"),
             }
         }
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(BATCH_DELAY).await;
         let mut changes = Vec::new();
         tokio::select! {
-            _ = tokio::time::timeout(RETRY, force.changed()) => {}
+            _ = tokio::time::timeout(RETRY, applied.changed()) => {}
             _ = results.recv_many(&mut changes, usize::MAX) => {}
         }
         for (target, passes) in changes {
@@ -106,7 +106,7 @@ fn targets(content: &Content) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
             let envelope = Envelope {
                 from_mac: network.mac,
                 to_mac: mac.octets(),
-                from: (near.find_map(|it| network.server(*it))?, 0).into(),
+                from: (near.find_map(|it| network.service_address(*it))?, 0).into(),
                 to: (*address, spec.health_port()?).into(),
             };
             let path =

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
-use super::{Session, dry_run, replicas};
+use super::{Session, dry_run, replicas_parameter};
 use crate::api::types::{Applied, Apply, Progress};
 use crate::ctl::args::{ApplyArgs, CompareArgs};
 use crate::ctl::client::Client;
@@ -29,7 +29,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             prune: args.prune,
             progress_id,
         };
-        let path = format!("/v1/apply{}", replicas('?', args.replicas));
+        let path = format!("/v1/apply{}", replicas_parameter('?', args.replicas));
         let answer = tokio::select! {
             answer = self.client.post_if::<Applied>(&path, &request, args.only_if.as_ref()) => answer,
             never = progress(&self.client, progress_id.unwrap_or(0), self.err), if progress_id.is_some() => match never {},

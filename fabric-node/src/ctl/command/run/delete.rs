@@ -5,7 +5,7 @@ use std::io::Write;
 
 use overlay::manifest;
 
-use super::{Session, dry_run, enough, object_path, replicas};
+use super::{Session, check_replicas, dry_run, object_path, replicas_parameter};
 use crate::api::types::Deleted;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::observe::{Flow, Flows};
@@ -91,7 +91,10 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         for (object, version) in objects {
             let path = object_path(object)?;
             let send = async |cascade: bool| {
-                let path = format!("{path}?cascade={cascade}{}{preview}", replicas('&', args.replicas));
+                let path = format!(
+                    "{path}?cascade={cascade}{}{preview}",
+                    replicas_parameter('&', args.replicas)
+                );
                 self.client.delete_if::<Deleted>(&path, version.as_ref()).await
             };
             let answer = match send(args.cascade).await {
@@ -114,7 +117,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                 merge(all.cut.get_or_insert_default(), cut);
             }
             all.replicated = answer.replicated;
-            enough(if dry_run { 0 } else { args.replicas }, answer.replicated)?;
+            check_replicas(if dry_run { 0 } else { args.replicas }, answer.replicated)?;
         }
         Ok(())
     }

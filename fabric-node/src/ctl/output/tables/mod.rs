@@ -7,7 +7,7 @@ use overlay::object::Kind;
 use overlay::object::definition::Cell;
 
 pub(crate) use self::status::status;
-use super::expiry::left;
+use super::expiry::time_left;
 use super::specs;
 use crate::api::types::{
     Applied, Attached, Condition, Deleted, Detached, Drop, FailMode, Function, FunctionHook, FunctionRemoved, Loss,
@@ -99,7 +99,7 @@ pub(crate) fn peers(peers: &[Peer]) -> String {
             joined(&peer.addresses),
         ];
         row.extend(path_cells(peer));
-        row.push(peer.certificate_left_s.map_or(NONE.to_owned(), left));
+        row.push(peer.certificate_left_s.map_or(NONE.to_owned(), time_left));
         row
     };
     let header = [
@@ -220,12 +220,12 @@ pub(crate) fn attached(attached: &Attached) -> String {
 }
 
 pub(crate) fn detached(detached: &Detached) -> String {
-    let said = if detached.was_attached {
+    let status = if detached.was_attached {
         "detached"
     } else {
         "was not attached here"
     };
-    format!("{}/{} {said}", detached.domain, detached.endpoint)
+    format!("{}/{} {status}", detached.domain, detached.endpoint)
 }
 
 /// A list of objects of one kind.
@@ -335,7 +335,7 @@ pub(crate) fn object(object: &Object) -> String {
         lines.extend([("VNI", number(status.vni)), ("MTU", number(status.mtu))]);
     }
     if let Some(programmed) = &status.programmed {
-        lines.push(("Applied", in_force(programmed)));
+        lines.push(("Applied", applied_on(programmed)));
     }
     let conditions = status
         .conditions
@@ -355,7 +355,7 @@ fn manifest(spec: &serde_json::Value) -> String {
     section("Spec", &spec)
 }
 
-fn in_force(programmed: &Programmed) -> String {
+fn applied_on(programmed: &Programmed) -> String {
     let mut parts = vec![format!("on {}", joined(&programmed.hosts))];
     if !programmed.pending.is_empty() {
         parts.push(format!("not yet on {}", joined(&programmed.pending)));

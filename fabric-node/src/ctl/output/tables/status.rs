@@ -2,7 +2,7 @@
 
 use super::{NONE, fields, grid, joined, lost, or_none, path_cells, section};
 use crate::api::types::{Audit, Condition, Connections, Device, Direction, Peer, PeerCounts, SelfTest, Status};
-use crate::ctl::output::expiry::left;
+use crate::ctl::output::expiry::time_left;
 
 pub(crate) fn status(status: &Status) -> String {
     let node = &status.node;
@@ -78,8 +78,8 @@ fn paths(status: &Status) -> String {
 
 fn certificate(seconds: u64) -> String {
     match seconds {
-        0 => left(seconds),
-        _ => format!("{} left", left(seconds)),
+        0 => time_left(seconds),
+        _ => format!("{} left", time_left(seconds)),
     }
 }
 

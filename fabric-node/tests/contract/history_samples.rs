@@ -3,7 +3,7 @@
 use fabric_node::api::changes::*;
 use fabric_node::api::error::{ApiError, Code, Detail};
 use fabric_node::api::version::Version;
-use fabric_node::backup::{self, Head, Writer};
+use fabric_node::backup::{self, Header, Writer};
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId};
 use membership::record::{Dot, Intent, VersionVector};
@@ -212,7 +212,7 @@ pub(super) fn backup(breaks_off: bool) -> Vec<Vec<u8>> {
             body: Some(object.spec.encode()),
         }
     };
-    let head = Head {
+    let head = Header {
         format: backup::FORMAT,
         cluster: "0".repeat(32),
         cluster_name: text("prod"),

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-#[path = "looking.rs"]
-mod looking;
+#[path = "history_samples.rs"]
+mod history_samples;
 #[path = "samples.rs"]
 mod samples;
 
@@ -29,20 +29,20 @@ use self::samples::{
 
 /// The mock backend.
 #[derive(Debug, Default)]
-pub(crate) struct Fleet {
+pub(crate) struct MockBackend {
     /// The recorded requests, in order.
-    pub(crate) asked: Arc<Mutex<Vec<String>>>,
+    pub(crate) requests: Arc<Mutex<Vec<String>>>,
     /// The cluster's CA, if this node holds its key.
     pub(crate) authority: Option<Arc<Authority>>,
     /// Applies block while a test holds this lock.
     pub(crate) gate: tokio::sync::Mutex<()>,
     /// Whether to truncate backups, as if the daemon died while sending one.
-    pub(crate) breaks_off: bool,
+    pub(crate) truncates_backup: bool,
 }
 
-impl Fleet {
-    fn note(&self, line: String) {
-        self.asked.lock().expect("lock is not poisoned").push(line);
+impl MockBackend {
+    fn record(&self, line: String) {
+        self.requests.lock().expect("lock is not poisoned").push(line);
     }
 }
 
@@ -61,7 +61,7 @@ fn replicated(wanted: usize) -> Option<Replicated> {
 }
 
 /// Fails unless the precondition matches the mock version.
-fn refused(only_if: Option<&Precondition>) -> Result<(), ApiError> {
+fn check_precondition(only_if: Option<&Precondition>) -> Result<(), ApiError> {
     match only_if {
         None | Some(Precondition::Present) => Ok(()),
         Some(Precondition::Version(versions)) if versions.contains(&version()) => Ok(()),
@@ -79,7 +79,7 @@ fn refused(only_if: Option<&Precondition>) -> Result<(), ApiError> {
 }
 
 #[async_trait]
-impl Backend for Fleet {
+impl Backend for MockBackend {
     async fn status(&self) -> Result<Status, ApiError> {
         Ok(Status {
             node: node(),
@@ -156,7 +156,7 @@ impl Backend for Fleet {
     }
 
     async fn load_function(&self, author: &Author, load: FunctionLoad) -> Result<Function, ApiError> {
-        self.note(format!("load by {author} {load:?}"));
+        self.record(format!("load by {author} {load:?}"));
         match load.name.as_str() {
             "spoof" => Err(ApiError::new(
                 Code::Refused,
@@ -172,7 +172,7 @@ impl Backend for Fleet {
         domain: &Label,
         name: &Label,
     ) -> Result<FunctionRemoved, ApiError> {
-        self.note(format!("remove by {author} {domain}/{name}"));
+        self.record(format!("remove by {author} {domain}/{name}"));
         Ok(FunctionRemoved {
             domain: domain.to_string(),
             name: name.to_string(),
@@ -180,7 +180,7 @@ impl Backend for Fleet {
     }
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
-        self.note(format!("list {kind} {domain:?}"));
+        self.record(format!("list {kind} {domain:?}"));
         match kind {
             Kind::Endpoint => Ok(vec![endpoint("web-1", true), endpoint("web-2", false)]),
             Kind::Network => Ok(vec![network()]),
@@ -191,7 +191,7 @@ impl Backend for Fleet {
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
-        self.note(format!("describe {kind} {domain}/{name} {programmed}"));
+        self.record(format!("describe {kind} {domain}/{name} {programmed}"));
         if name.as_str() == "nobody" {
             return Err(ApiError::not_found("there is no Endpoint nobody in domain red"));
         }
@@ -215,10 +215,10 @@ impl Backend for Fleet {
         only_if: Option<Precondition>,
         replicas: usize,
     ) -> Result<Applied, ApiError> {
-        refused(only_if.as_ref())?;
+        check_precondition(only_if.as_ref())?;
         drop(self.gate.lock().await);
         let texts: Vec<_> = request.manifests.iter().map(|manifest| manifest.text.trim()).collect();
-        self.note(format!(
+        self.record(format!(
             "apply by {} {:?} {} wait={} replicas={replicas}",
             author,
             texts,
@@ -277,8 +277,8 @@ impl Backend for Fleet {
         DeleteQuery { cascade, replicas, .. }: DeleteQuery,
         only_if: Option<Precondition>,
     ) -> Result<Deleted, ApiError> {
-        refused(only_if.as_ref())?;
-        self.note(format!(
+        check_precondition(only_if.as_ref())?;
+        self.record(format!(
             "delete by {author} {kind} {domain}/{name} cascade={cascade} replicas={replicas}"
         ));
         if !cascade {
@@ -309,13 +309,13 @@ impl Backend for Fleet {
         name: Option<&Label>,
         limit: usize,
     ) -> Result<History, ApiError> {
-        self.note(format!("history {domain} {kind:?} {name:?} {limit}"));
-        Ok(looking::history())
+        self.record(format!("history {domain} {kind:?} {name:?} {limit}"));
+        Ok(history_samples::history())
     }
 
     async fn diff(&self, domain: &Label, at: Moment) -> Result<Diff, ApiError> {
-        self.note(format!("diff {domain} {at}"));
-        Ok(looking::diff(at != Moment::Ago(std::time::Duration::ZERO)))
+        self.record(format!("diff {domain} {at}"));
+        Ok(history_samples::diff(at != Moment::Ago(std::time::Duration::ZERO)))
     }
 
     async fn rollback(
@@ -325,17 +325,17 @@ impl Backend for Fleet {
         to: Moment,
         dry_run: bool,
     ) -> Result<RolledBack, ApiError> {
-        self.note(format!("rollback by {author} {domain} {to} dry={dry_run}"));
-        looking::rolled_back(domain, dry_run)
+        self.record(format!("rollback by {author} {domain} {to} dry={dry_run}"));
+        history_samples::rolled_back(domain, dry_run)
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        Ok(Box::new(looking::backup(self.breaks_off).into_iter()))
+        Ok(Box::new(history_samples::backup(self.truncates_backup).into_iter()))
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
-        self.note(format!("conflicts {domain:?}"));
-        Ok(looking::conflicts(domain))
+        self.record(format!("conflicts {domain:?}"));
+        Ok(history_samples::conflicts(domain))
     }
 
     async fn resolve(
@@ -345,8 +345,8 @@ impl Backend for Fleet {
         take: Version,
         only_if: Option<Precondition>,
     ) -> Result<Resolved, ApiError> {
-        self.note(format!("resolve by {author} {kind} {domain}/{name} {take}"));
-        refused(only_if.as_ref())?;
+        self.record(format!("resolve by {author} {kind} {domain}/{name} {take}"));
+        check_precondition(only_if.as_ref())?;
         Ok(Resolved {
             domain: domain.to_string(),
             kind: kind.to_string(),
@@ -357,7 +357,7 @@ impl Backend for Fleet {
     }
 
     async fn attach(&self, author: &Author, domain: &Label, name: &Label, how: Attach) -> Result<Attached, ApiError> {
-        self.note(format!("attach by {} {domain}/{name} {how:?}", author));
+        self.record(format!("attach by {} {domain}/{name} {how:?}", author));
         Ok(Attached {
             domain: domain.to_string(),
             endpoint: name.to_string(),
@@ -383,7 +383,7 @@ impl Backend for Fleet {
     }
 
     async fn token(&self, _author: &Author, request: TokenRequest) -> Result<Token, ApiError> {
-        self.note(format!("token {request:?}"));
+        self.record(format!("token {request:?}"));
         Err(ApiError::try_again("too few anchors answered"))
     }
 
@@ -392,7 +392,7 @@ impl Backend for Fleet {
     }
 
     async fn add_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
-        self.note(format!("add anchor {node} by {author}"));
+        self.record(format!("add anchor {node} by {author}"));
         if node == "h9" {
             return Err(ApiError::not_found("no member is called h9, and none has that id"));
         }
@@ -404,7 +404,7 @@ impl Backend for Fleet {
     }
 
     async fn rotate_ca(&self, author: &Author, asked: CaRotate) -> Result<Ca, ApiError> {
-        self.note(format!("rotate {:?} force {} by {author}", asked.step, asked.force));
+        self.record(format!("rotate {:?} force {} by {author}", asked.step, asked.force));
         match asked.step {
             CaStep::Begin => Ok(ca(&["h2", "h3"])),
             CaStep::Finish if !asked.force => Err(ApiError::refused("h3 have no certificate from the new root yet")),
@@ -413,13 +413,13 @@ impl Backend for Fleet {
     }
 
     async fn drop_anchor(&self, author: &Author, node: &str) -> Result<Anchors, ApiError> {
-        self.note(format!("drop anchor {node} by {author}"));
+        self.record(format!("drop anchor {node} by {author}"));
         Err(ApiError::try_again("1 of 3 anchors agreed, 2 are needed"))
     }
 
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
         let disown = if ask.disown { " and disown it" } else { "" };
-        self.note(format!("remove node {node}{disown} by {author}"));
+        self.record(format!("remove node {node}{disown} by {author}"));
         if node == "h1" {
             return Err(ApiError::refused("node aaaaaaaaaaaa is the only anchor"));
         }
@@ -431,7 +431,7 @@ impl Backend for Fleet {
     }
 
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {
-        self.note(format!("leave by {author}"));
+        self.record(format!("leave by {author}"));
         Ok(NodeRemoved {
             id: text("aaaaaaaaaaaa"),
             name: text("h1"),
@@ -444,7 +444,7 @@ impl Backend for Fleet {
     }
 
     async fn release(&self, author: &Author, domain: &Label) -> Result<Released, ApiError> {
-        self.note(format!("release {domain} by {author}"));
+        self.record(format!("release {domain} by {author}"));
         if domain.as_str() != "red" {
             return Err(ApiError::not_found(format!("domain {domain} is not in quarantine")));
         }
@@ -458,14 +458,14 @@ impl Backend for Fleet {
     }
 
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError> {
-        self.note(format!("finish the upgrade by {author}"));
+        self.record(format!("finish the upgrade by {author}"));
         Err(ApiError::refused(
             "not all members support wire version 2: h2 (bbbbbbbbbbbb) speaks 1",
         ))
     }
 
     async fn user(&self, author: &Author, name: &Label, request: UserRequest) -> Result<UserCertificate, ApiError> {
-        self.note(format!("user {name} by {author} for {} s", request.ttl_s));
+        self.record(format!("user {name} by {author} for {} s", request.ttl_s));
         let Some(authority) = &self.authority else {
             return Err(ApiError::refused(
                 "this node does not hold the cluster's CA key: run it on the host of h1",

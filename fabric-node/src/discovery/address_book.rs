@@ -6,44 +6,44 @@ use std::net::SocketAddr;
 
 use membership::id::NodeId;
 
-use super::entry::{self, Folder};
+use super::entry::{self, KeyPrefix};
 
 /// Limit on stored entries. A cluster has at most 800 nodes.
 pub(super) const NODES_MAX: usize = 1_000;
 /// Limits on the number of invalid entries that are reported, and on the bytes shown of each key.
-const ODD_MAX: usize = 4;
+const INVALID_MAX: usize = 4;
 const NAME_MAX: usize = 40;
 
 /// The entries under one cluster's key prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Book {
+pub(super) struct AddressBook {
     nodes: BTreeMap<NodeId, Vec<SocketAddr>>,
-    odd: BTreeMap<String, &'static str>,
+    invalid: BTreeMap<String, &'static str>,
     /// Whether etcd has entries that exceeded a limit and are not recorded here.
-    more: bool,
-    /// Whether something changed while `more` was set, so the unrecorded entries may have been fixed or deleted.
+    incomplete: bool,
+    /// Whether something changed while `incomplete` was set, so the unrecorded entries may have been fixed or deleted.
     outdated: bool,
 }
 
-impl Book {
+impl AddressBook {
     /// Applies a put, or a delete if `value` is `None`.
-    pub(super) fn take(&mut self, folder: &Folder, key: &[u8], value: Option<&[u8]>) {
+    pub(super) fn update(&mut self, folder: &KeyPrefix, key: &[u8], value: Option<&[u8]>) {
         // Only keys with this prefix were requested.
-        let Some(name) = folder.name(key) else { return };
+        let Some(name) = folder.strip(key) else { return };
         let node = std::str::from_utf8(name).ok().and_then(|name| name.parse().ok());
         if let Some(node) = node {
             self.nodes.remove(&node);
         }
-        self.outdated |= self.more;
-        if self.more && value.is_none() {
+        self.outdated |= self.incomplete;
+        if self.incomplete && value.is_none() {
             // Keep reporting the key until the next full read, or the list could become empty while unrecorded invalid
             // entries remain.
             return;
         }
-        let shown = shown(name);
-        self.odd.remove(&shown);
+        let shown = printable(name);
+        self.invalid.remove(&shown);
         let Some(value) = value else { return };
-        let why = match (node, entry::read(value)) {
+        let why = match (node, entry::decode(value)) {
             (None, _) => "it is no node's id",
             (Some(_), Err(why)) => why,
             (Some(_), Ok(_)) if self.nodes.len() >= NODES_MAX => "too many entries",
@@ -53,15 +53,15 @@ impl Book {
             }
         };
         // Long keys may be identical after truncation.
-        self.more |= self.odd.len() >= ODD_MAX || name.len() > NAME_MAX;
-        if self.odd.len() < ODD_MAX {
-            self.odd.insert(shown, why);
+        self.incomplete |= self.invalid.len() >= INVALID_MAX || name.len() > NAME_MAX;
+        if self.invalid.len() < INVALID_MAX {
+            self.invalid.insert(shown, why);
         }
     }
 
     /// Records the end of a full read. `cut_off` means that etcd has more entries than it returned.
-    pub(super) fn was_read(&mut self, cut_off: bool) {
-        self.more |= cut_off;
+    pub(super) fn finish_full_read(&mut self, cut_off: bool) {
+        self.incomplete |= cut_off;
         self.outdated = false;
     }
 
@@ -76,9 +76,13 @@ impl Book {
     }
 
     /// Describes the invalid entries, if there are any.
-    pub(super) fn odd(&self) -> Option<String> {
-        let mut named: Vec<_> = self.odd.iter().map(|(name, why)| format!("{name} ({why})")).collect();
-        if self.more {
+    pub(super) fn describe_invalid(&self) -> Option<String> {
+        let mut named: Vec<_> = self
+            .invalid
+            .iter()
+            .map(|(name, why)| format!("{name} ({why})"))
+            .collect();
+        if self.incomplete {
             named.push("and more".to_owned());
         }
         (!named.is_empty()).then(|| named.join(", "))
@@ -86,7 +90,7 @@ impl Book {
 }
 
 /// Truncates and escapes a key for display.
-fn shown(name: &[u8]) -> String {
+fn printable(name: &[u8]) -> String {
     name[..name.len().min(NAME_MAX)].escape_ascii().to_string()
 }
 
@@ -94,8 +98,8 @@ fn shown(name: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn folder() -> Folder {
-        Folder::of("/fabric", membership::id::ClusterId::from_random([7; 16]))
+    fn folder() -> KeyPrefix {
+        KeyPrefix::new("/fabric", membership::id::ClusterId::from_random([7; 16]))
     }
 
     fn node(n: u16) -> NodeId {
@@ -104,39 +108,43 @@ mod tests {
         NodeId::of_key(&key)
     }
 
-    fn put(book: &mut Book, name: &str, value: &str) {
-        let key = format!("{}{name}", folder().path());
-        book.take(&folder(), key.as_bytes(), Some(value.as_bytes()));
+    fn put(book: &mut AddressBook, name: &str, value: &str) {
+        let key = format!("{}{name}", folder().as_str());
+        book.update(&folder(), key.as_bytes(), Some(value.as_bytes()));
     }
 
-    fn delete(book: &mut Book, name: &str) {
-        book.take(&folder(), format!("{}{name}", folder().path()).as_bytes(), None);
+    fn delete(book: &mut AddressBook, name: &str) {
+        book.update(&folder(), format!("{}{name}", folder().as_str()).as_bytes(), None);
     }
 
     const GOOD: &str = r#"{"addresses":["192.0.2.1:7790"]}"#;
 
     #[test]
     fn latest_value_wins() {
-        let (mut book, one) = (Book::default(), node(1).to_string());
-        let at = |book: &Book| book.hints().get(&node(1)).map(|all| all[0].to_string());
+        let (mut book, one) = (AddressBook::default(), node(1).to_string());
+        let at = |book: &AddressBook| book.hints().get(&node(1)).map(|all| all[0].to_string());
         put(&mut book, &one, GOOD);
         assert_eq!(at(&book).as_deref(), Some("192.0.2.1:7790"));
         put(&mut book, &one, r#"{"addresses":["198.51.100.1:7790"]}"#);
         assert_eq!(at(&book).as_deref(), Some("198.51.100.1:7790"));
         put(&mut book, &one, "rubbish");
         assert_eq!(at(&book), None, "an invalid value removes the previous addresses");
-        assert!(book.odd().expect("an invalid entry is reported").contains(&one));
+        assert!(
+            book.describe_invalid()
+                .expect("an invalid entry is reported")
+                .contains(&one)
+        );
         delete(&mut book, &one);
-        assert_eq!(book, Book::default());
+        assert_eq!(book, AddressBook::default());
     }
 
     #[test]
     fn invalid_entries_are_reported_and_bounded() {
-        let mut book = Book::default();
+        let mut book = AddressBook::default();
         for n in 0..100 {
             put(&mut book, &format!("{n}\n{}", "x".repeat(10_000)), GOOD);
         }
-        let odd = book.odd().expect("invalid entries are reported");
+        let odd = book.describe_invalid().expect("invalid entries are reported");
         assert!(
             odd.contains("0\\nxxx") && odd.len() < 500 && !odd.contains('\n'),
             "{odd}"
@@ -156,24 +164,27 @@ mod tests {
 
     #[test]
     fn change_with_unrecorded_entries_requires_a_full_read() {
-        let mut book = Book::default();
-        for n in 0..ODD_MAX {
+        let mut book = AddressBook::default();
+        for n in 0..INVALID_MAX {
             put(&mut book, &n.to_string(), GOOD);
         }
         delete(&mut book, "0");
         assert!(!book.is_outdated(), "all invalid entries are recorded");
         put(&mut book, "0", GOOD);
         put(&mut book, "one more", GOOD);
-        assert!(!book.is_outdated() && book.odd().expect("odd").ends_with("and more"));
+        assert!(!book.is_outdated() && book.describe_invalid().expect("odd").ends_with("and more"));
         put(&mut book, "one more", GOOD);
         assert!(book.is_outdated(), "the unrecorded entry may have been fixed");
-        for n in 0..ODD_MAX {
+        for n in 0..INVALID_MAX {
             delete(&mut book, &n.to_string());
         }
-        assert!(book.is_outdated() && book.odd().is_some(), "one invalid entry remains");
-        let mut book = Book::default();
+        assert!(
+            book.is_outdated() && book.describe_invalid().is_some(),
+            "one invalid entry remains"
+        );
+        let mut book = AddressBook::default();
         put(&mut book, &node(1).to_string(), GOOD);
-        book.was_read(true);
+        book.finish_full_read(true);
         assert!(!book.is_outdated());
         delete(&mut book, &node(1).to_string());
         assert!(book.is_outdated() && book.hints().is_empty());

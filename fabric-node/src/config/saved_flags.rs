@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{API_PORT, Address, Config, ConfigError, Reached};
+use super::{API_PORT, Address, AdvertisedAddress, Config, ConfigError};
 
 /// Name of the file in the data directory.
 const FILE: &str = "settings.toml";
@@ -22,13 +22,13 @@ const HEAD: &str = "# Flags that `fabric-node init` or `join` was given, kept fo
 /// The saved flags. Those that were not given are unset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Kept {
+pub struct SavedFlags {
     /// `mesh.listen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<Address>,
     /// `mesh.advertise`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub advertise: Vec<Reached>,
+    pub advertise: Vec<AdvertisedAddress>,
     /// `api.socket`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
@@ -47,10 +47,10 @@ struct Head {
 struct Content {
     version: u32,
     #[serde(default)]
-    given: Kept,
+    given: SavedFlags,
 }
 
-impl Kept {
+impl SavedFlags {
     /// Reads the saved flags from a data directory. A missing file means that none are set.
     pub fn read(data: &Path) -> Result<Self, ConfigError> {
         let path = data.join(FILE);
@@ -64,7 +64,7 @@ impl Kept {
     }
 
     /// Deletes the saved flags.
-    pub fn forget(data: &Path) -> io::Result<()> {
+    pub fn remove(data: &Path) -> io::Result<()> {
         match fs::remove_file(data.join(FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -101,7 +101,7 @@ impl Kept {
 
     /// Applies the saved flags to `config` for each key that the configuration file, `text`, does not set.
     #[must_use]
-    pub(super) fn beneath(self, mut config: Config, text: &str) -> Config {
+    pub(super) fn fill_unset(self, mut config: Config, text: &str) -> Config {
         let file: toml::Table = text.parse().unwrap_or_default();
         let silent = |section: &str, key: &str| file.get(section).and_then(|keys| keys.get(key)).is_none();
         if let Some(listen) = self.listen.filter(|_| silent("mesh", "listen")) {
@@ -142,8 +142,8 @@ impl Kept {
 mod tests {
     use super::*;
 
-    fn given() -> Kept {
-        Kept {
+    fn given() -> SavedFlags {
+        SavedFlags {
             listen: "192.0.2.1:5".parse().ok(),
             advertise: vec![
                 "198.51.100.1".parse().expect("an address"),
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    fn load(file: &str, kept: &Kept) -> Config {
+    fn load(file: &str, kept: &SavedFlags) -> Config {
         let dir = tempfile::tempdir().expect("a directory");
         kept.write(dir.path()).expect("written");
         let path = dir.path().join("node.toml");
@@ -171,7 +171,7 @@ mod tests {
         wanted.mesh.advertise = given().advertise;
         (wanted.api.socket, wanted.api.https) = (PathBuf::from("/s"), given().https);
         assert_eq!(config, wanted);
-        assert_eq!(load("", &Kept::default()), Config::default());
+        assert_eq!(load("", &SavedFlags::default()), Config::default());
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn invalid_file_is_refused_with_explanation() {
         let dir = tempfile::tempdir().expect("a directory");
-        for (text, said) in [
+        for (text, expected) in [
             ("version = 2\n[other]\nx = 1\n", "format 2"),
             ("version = 1\n[given]\nlissten = \"::\"\n", "lissten"),
             (
@@ -198,8 +198,8 @@ mod tests {
             ("", "version"),
         ] {
             fs::write(dir.path().join(FILE), text).expect("written");
-            let error = Kept::read(dir.path()).expect_err(text).to_string();
-            assert!(error.contains(FILE) && error.contains(said), "{error}");
+            let error = SavedFlags::read(dir.path()).expect_err(text).to_string();
+            assert!(error.contains(FILE) && error.contains(expected), "{error}");
         }
     }
 }
