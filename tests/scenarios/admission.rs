@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{Netns, run};
 use fabric_tests::peer::Peer;
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, progress, step};
 
 pub(crate) fn main() -> ExitCode {
     on_lab(
@@ -15,7 +15,10 @@ pub(crate) fn main() -> ExitCode {
         2,
         Underlay::Ipv4,
         vec![
-            step("repeated_init_and_join_report_existing_membership", again),
+            step(
+                "repeated_init_and_join_report_existing_membership",
+                repeat_init_and_join,
+            ),
             step("join_without_a_token_is_refused", no_token),
             step("malformed_token_is_refused", garbage),
             step("expired_token_is_refused", expired),
@@ -36,7 +39,7 @@ fn token(lab: &Lab, arguments: &[&str]) -> Result<String> {
 }
 
 /// A node in fab2's namespace that is not a member yet.
-fn stranger(lab: &Lab, port: u16) -> Result<Peer> {
+fn new_node(lab: &Lab, port: u16) -> Result<Peer> {
     Peer::new(
         &lab.netns("fab2"),
         &lab.binaries()?,
@@ -47,7 +50,7 @@ fn stranger(lab: &Lab, port: u16) -> Result<Peer> {
 
 fn refused(output: &Output, words: &[&str]) -> Result<()> {
     let error = text(output);
-    say(error.trim());
+    progress(error.trim());
     ensure!(!output.status.success(), "the join succeeded");
     for word in words {
         ensure!(error.contains(word), "the error lacks {word:?}: {error}");
@@ -56,7 +59,7 @@ fn refused(output: &Output, words: &[&str]) -> Result<()> {
 }
 
 /// Checks that the cluster still has exactly two members.
-fn still_two(lab: &Lab) -> Result<()> {
+fn check_two_members(lab: &Lab) -> Result<()> {
     let peers = lab.json("fab1", &["peers"])?;
     ensure!(
         peers.as_array().is_some_and(|list| list.len() == 1),
@@ -65,7 +68,7 @@ fn still_two(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn again(lab: &Lab) -> Result<()> {
+fn repeat_init_and_join(lab: &Lab) -> Result<()> {
     let run = |host: &str, arguments: &[&str]| -> Result<Output> {
         let config = lab.host_folder(host).join("config.toml");
         Ok(lab
@@ -79,25 +82,25 @@ fn again(lab: &Lab) -> Result<()> {
     for (host, arguments) in [("fab1", vec!["init"]), ("fab2", vec!["join", &token])] {
         let output = run(host, &arguments)?;
         ensure!(output.status.success(), "{arguments:?} on {host}: {}", text(&output));
-        let said = String::from_utf8_lossy(&output.stdout).into_owned() + &text(&output);
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &text(&output);
         ensure!(
-            said.contains("already"),
-            "{host} does not report that it is already a member: {said}"
+            printed.contains("already"),
+            "{host} does not report that it is already a member: {printed}"
         );
     }
-    still_two(lab)
+    check_two_members(lab)
 }
 
 fn no_token(lab: &Lab) -> Result<()> {
-    let output = stranger(lab, 7801)?.node(&["join"])?;
+    let output = new_node(lab, 7801)?.node(&["join"])?;
     ensure!(output.status.code() == Some(2), "{}", output.status);
     refused(&output, &["TOKEN"])?;
-    still_two(lab)
+    check_two_members(lab)
 }
 
 fn garbage(lab: &Lab) -> Result<()> {
-    refused(&stranger(lab, 7802)?.node(&["join", "sesame"])?, &["token create"])?;
-    still_two(lab)
+    refused(&new_node(lab, 7802)?.node(&["join", "sesame"])?, &["token create"])?;
+    check_two_members(lab)
 }
 
 fn expired(lab: &Lab) -> Result<()> {
@@ -105,16 +108,16 @@ fn expired(lab: &Lab) -> Result<()> {
     // A sleep is right here: the test waits for the token's lifetime to pass.
     std::thread::sleep(std::time::Duration::from_millis(1100));
     refused(
-        &stranger(lab, 7803)?.node(&["join", &token])?,
+        &new_node(lab, 7803)?.node(&["join", &token])?,
         &["expired", "token create"],
     )?;
-    still_two(lab)
+    check_two_members(lab)
 }
 
 /// The node that joins here never starts, so it stays in the cluster as an absent member.
 fn used(lab: &Lab) -> Result<()> {
     let token = token(lab, &["--uses", "1"])?;
-    let first = stranger(lab, 7804)?;
+    let first = new_node(lab, 7804)?;
     let output = first.node(&["join", &token])?;
     ensure!(output.status.success(), "a fresh token was refused: {}", text(&output));
     let output = first.node(&["join", &token])?;
@@ -124,18 +127,18 @@ fn used(lab: &Lab) -> Result<()> {
         text(&output)
     );
     refused(
-        &stranger(lab, 7805)?.node(&["join", &token])?,
+        &new_node(lab, 7805)?.node(&["join", &token])?,
         &["used", "token create"],
     )
 }
 
 /// An isolated namespace for a second cluster.
-struct Island {
+struct IsolatedNetwork {
     netns: Netns,
     binaries: PathBuf,
 }
 
-impl Island {
+impl IsolatedNetwork {
     fn make(lab: &Lab) -> Result<Self> {
         let netns = Netns::make(lab.netns("island"))?;
         let ip = |words: &str| run(Command::new("ip").args(["-n", &netns.name]).args(words.split(' '))).map(drop);
@@ -160,7 +163,7 @@ impl Island {
 
 /// The anchor at the token's address belongs to another cluster, so its certificate does not match the token.
 fn other_cluster(lab: &Lab) -> Result<()> {
-    let island = Island::make(lab)?;
+    let island = IsolatedNetwork::make(lab)?;
     let mut first = island.anchor("first")?;
     let token = first.token()?;
     first.kill()?;
@@ -168,10 +171,10 @@ fn other_cluster(lab: &Lab) -> Result<()> {
     let joiner = Peer::new(&island.netns.name, &island.binaries, "stranger", "192.0.2.1:7801")?;
     refused(&joiner.node(&["join", &token])?, &["token create"])?;
     drop(second);
-    still_listed(lab)
+    check_fab2_is_member(lab)
 }
 
-fn still_listed(lab: &Lab) -> Result<()> {
+fn check_fab2_is_member(lab: &Lab) -> Result<()> {
     let peers = lab.json("fab1", &["peers"])?;
     ensure!(
         peers
@@ -183,7 +186,7 @@ fn still_listed(lab: &Lab) -> Result<()> {
 }
 
 fn other_directory(lab: &Lab) -> Result<()> {
-    let outsider = stranger(lab, 7806)?;
+    let outsider = new_node(lab, 7806)?;
     let output = outsider.node(&["init"])?;
     ensure!(output.status.success(), "init: {}", text(&output));
     let token = token(lab, &[])?;

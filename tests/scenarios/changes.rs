@@ -19,7 +19,7 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::fault::pin;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{Netns, inside, run};
-use fabric_tests::scenario::{on, say, step};
+use fabric_tests::scenario::{on, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 2] = ["fab1", "fab2"];
@@ -30,16 +30,16 @@ const PORT: u16 = 11_111;
 const OTHERS: usize = 60;
 const CHANGES: usize = 150;
 /// The interval between changes.
-const PACE: Duration = Duration::from_millis(25);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(25);
 /// The timeout of API calls and UDP replies.
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest acceptable share of slow-path packets.
 const SHARE_MAX: f64 = 0.05;
 
 pub(crate) fn main() -> ExitCode {
     on(
         "changes",
-        Stage::make,
+        Fixture::make,
         vec![
             step("related_change_invalidates_the_flow_cache", control),
             step("unrelated_changes_keep_a_flow_on_the_fast_path", changes),
@@ -48,7 +48,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// A client and a server on two hosts, in a domain with many endpoints and with rules that select some of them.
-struct Stage {
+struct Fixture {
     client: Netns,
     server: Netns,
     lab: Lab,
@@ -88,7 +88,7 @@ fn manifest() -> String {
     all.join("---\n")
 }
 
-impl Stage {
+impl Fixture {
     fn make() -> Result<Self> {
         let lab = Lab::up("changes", 2, Underlay::Ipv4)?;
         lab.must_apply("fab1", &manifest())?;
@@ -106,16 +106,16 @@ impl Stage {
     }
 
     /// Runs an action while the client and server exchange datagrams at full speed. Returns the number of round trips.
-    fn meanwhile(&self, something: impl FnOnce() -> Result<()>) -> Result<u64> {
+    fn under_traffic(&self, something: impl FnOnce() -> Result<()>) -> Result<u64> {
         let server = inside(&self.server.name, || Ok(UdpSocket::bind((SERVER, PORT))?))?;
         let client = inside(&self.client.name, || Ok(UdpSocket::bind((CLIENT, PORT))?))?;
         for socket in [&server, &client] {
-            socket.set_read_timeout(Some(LIMIT))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
         }
         let stop = AtomicBool::new(false);
         thread::scope(|scope| {
-            let echo = scope.spawn(|| echoes(&server));
-            let asks = scope.spawn(|| asks(&client, &stop));
+            let echo = scope.spawn(|| echo_loop(&server));
+            let asks = scope.spawn(|| send_requests(&client, &stop));
             let done = something();
             stop.store(true, Ordering::SeqCst);
             let asked = asks.join().map_err(|_| anyhow::anyhow!("the client panicked"))?;
@@ -125,8 +125,8 @@ impl Stage {
         })
     }
 
-    fn look(&self) -> Result<Vec<Look>> {
-        HOSTS.iter().map(|host| look(&self.lab, host)).collect()
+    fn snapshots(&self) -> Result<Vec<Snapshot>> {
+        HOSTS.iter().map(|host| snapshot(&self.lab, host)).collect()
     }
 
     fn socket(&self, number: usize) -> PathBuf {
@@ -135,7 +135,7 @@ impl Stage {
 }
 
 /// Echoes datagrams until an empty one arrives.
-fn echoes(socket: &UdpSocket) -> Result<()> {
+fn echo_loop(socket: &UdpSocket) -> Result<()> {
     loop {
         let mut buffer = [0; 8];
         let (length, from) = match socket.recv_from(&mut buffer) {
@@ -149,7 +149,7 @@ fn echoes(socket: &UdpSocket) -> Result<()> {
     }
 }
 
-fn asks(socket: &UdpSocket, stop: &AtomicBool) -> Result<u64> {
+fn send_requests(socket: &UdpSocket, stop: &AtomicBool) -> Result<u64> {
     let mut number = 0_u64;
     let asked = loop {
         if stop.load(Ordering::SeqCst) {
@@ -174,23 +174,25 @@ fn asks(socket: &UdpSocket, stop: &AtomicBool) -> Result<u64> {
 }
 
 /// The slots that the flow's cache entries depend on: slot → (generation, number of dependent entries).
-type Look = BTreeMap<u32, (u32, u64)>;
+type Snapshot = BTreeMap<u32, (u32, u64)>;
 
 /// The byte offset of the slots in a flow cache value (`datapath_common::Flow`).
-const SLOTS: usize = 24;
+const SLOTS_OFFSET: usize = 24;
 
-fn look(lab: &Lab, host: &str) -> Result<Look> {
+fn snapshot(lab: &Lab, host: &str) -> Result<Snapshot> {
     let flows = bpftool(&["dump"], &pin(lab, host, "FLOWS")?, &[])?;
     let generations = pin(lab, host, "GENERATIONS")?;
     let [client, server] = [CLIENT, SERVER].map(|ip| ip.to_ipv6_mapped().octets());
     let ways = [[client, server].concat(), [server, client].concat()];
-    let mut look = Look::new();
+    let mut look = Snapshot::new();
     for flow in flows.as_array().context("no list of flows")? {
         let (key, value) = (bytes(&flow["key"])?, bytes(&flow["value"])?);
         if !ways.iter().any(|way| key.ends_with(way)) {
             continue;
         }
-        let slots = value.get(SLOTS..SLOTS + 12).context("a flow without slots")?;
+        let slots = value
+            .get(SLOTS_OFFSET..SLOTS_OFFSET + 12)
+            .context("a flow without slots")?;
         for slot in slots.chunks(4) {
             let known = look.entry(number(slot)?).or_insert((0, 0));
             known.1 += 1;
@@ -233,8 +235,8 @@ fn number(bytes: &[u8]) -> Result<u32> {
 }
 
 /// The number of cache entry invalidations between two snapshots.
-fn fallen(before: &[Look], after: &[Look]) -> u64 {
-    let of = |(before, after): (&Look, &Look)| -> u64 {
+fn invalidations(before: &[Snapshot], after: &[Snapshot]) -> u64 {
+    let of = |(before, after): (&Snapshot, &Snapshot)| -> u64 {
         let fell = |(slot, (generation, flows)): (&u32, &(u32, u64))| {
             let (old, _) = before.get(slot)?;
             Some(u64::from(generation.wrapping_sub(*old)) * flows)
@@ -245,14 +247,14 @@ fn fallen(before: &[Look], after: &[Look]) -> u64 {
 }
 
 /// Positive control: shows that the measurement detects invalidations.
-fn control(stage: &Stage) -> Result<()> {
-    stage.meanwhile(|| {
-        let before = eventually("the flow is cached", || stage.look())?;
+fn control(stage: &Fixture) -> Result<()> {
+    stage.under_traffic(|| {
+        let before = eventually("the flow is cached", || stage.snapshots())?;
         stage.lab.must_apply("fab1", &rule("[11111, 11113]"))?;
         eventually("the cache entries are invalidated on both hosts", || {
-            let after = stage.look()?;
+            let after = stage.snapshots()?;
             for number in 0..HOSTS.len() {
-                let fell = fallen(&before[number..=number], &after[number..=number]);
+                let fell = invalidations(&before[number..=number], &after[number..=number]);
                 ensure!(fell > 0, "no entry was invalidated on {}", HOSTS[number]);
             }
             Ok(())
@@ -261,10 +263,10 @@ fn control(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn changes(stage: &Stage) -> Result<()> {
+fn changes(stage: &Fixture) -> Result<()> {
     let mut fell = 0;
-    let rounds = stage.meanwhile(|| {
-        let before = eventually("the flow is cached", || stage.look())?;
+    let rounds = stage.under_traffic(|| {
+        let before = eventually("the flow is cached", || stage.snapshots())?;
         for number in 0..CHANGES {
             let manifest = match number % 3 {
                 // The endpoint joins or leaves a group that the server's policy selects.
@@ -272,18 +274,18 @@ fn changes(stage: &Stage) -> Result<()> {
                 1 => other(number % OTHERS, if number < CHANGES / 2 { "client" } else { "quiet" }),
                 _ => other(OTHERS + number, "quiet"),
             };
-            api::apply(&stage.socket(number), &manifest, LIMIT)?;
-            thread::sleep(PACE);
+            api::apply(&stage.socket(number), &manifest, TIMEOUT)?;
+            thread::sleep(CHANGE_INTERVAL);
         }
         stage.lab.converged(&HOSTS)?;
         // Once this last change is applied on both hosts, so are all earlier ones.
         stage.lab.must_apply("fab1", &other(OTHERS, "quiet"))?;
-        fell = fallen(&before, &stage.look()?);
+        fell = invalidations(&before, &stage.snapshots()?);
         Ok(())
     })?;
     // Each round trip is two packets, and both hosts process each.
     let packets = 2 * 2 * rounds;
-    say(format!(
+    progress(format!(
         "{CHANGES} changes, {packets} packets, at most {fell} decided by the slow path"
     ));
     ensure!(packets > 1000, "too little traffic: {packets} packets");

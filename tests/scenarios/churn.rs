@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use fabric_tests::chatter::{Chatter, Heard, Talker, Way};
+use fabric_tests::chatter::{Chatter, Participant, Received, TrafficPath};
 use fabric_tests::deadline::eventually;
-use fabric_tests::dice::Dice;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, say, seed, step, tiered};
+use fabric_tests::rng::Rng;
+use fabric_tests::scenario::{on_lab, progress, seed, step, tiered};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const TEAMS: [&str; 3] = ["x", "y", "z"];
@@ -37,29 +37,29 @@ fn churn(lab: &Lab) -> Result<()> {
 }
 
 fn run(lab: &Lab, seed: u64) -> Result<()> {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut domains = ["red", "blue"]
         .map(|name| Domain::new(lab, name))
         .into_iter()
         .collect::<Result<Vec<_>>>()?;
-    let talkers: Vec<Talker> = domains.iter().flat_map(|domain| domain.talkers(lab)).collect();
+    let talkers: Vec<Participant> = domains.iter().flat_map(|domain| domain.participants(lab)).collect();
     let addresses: BTreeSet<IpAddr> = domains.iter().flat_map(Domain::addresses).collect();
-    let mut watch = Watch::new(Chatter::start(&talkers, &Vec::from_iter(addresses))?);
+    let mut watch = Checker::new(Chatter::start(&talkers, &Vec::from_iter(addresses))?);
     let (mut denied, mut stood, mut passed) = (0, 0, 0);
     let rounds = tiered(ROUNDS, ROUNDS_LONG);
     for _ in 0..rounds {
         for domain in &mut domains {
-            domain.change(lab, &mut dice)?;
+            domain.change(lab, &mut rng)?;
         }
         watch.changed(&domains);
-        passed += watch.settled(&domains)?;
-        denied += watch.closed.len();
-        stood += watch.throughout.len();
+        passed += watch.check_steady_state(&domains)?;
+        denied += watch.denied.len();
+        stood += watch.denied_during_change.len();
         // Datagrams sent during the next change get their own epoch.
-        watch.chatter.next();
+        watch.chatter.next_epoch();
     }
     watch.end()?;
-    say(format!(
+    progress(format!(
         "{rounds} rounds: {passed} paths allowed, {denied} denied by a policy, {stood} of them during a change"
     ));
     ensure!(denied > 0, "no deny rule was exercised");
@@ -68,49 +68,50 @@ fn run(lab: &Lab, seed: u64) -> Result<()> {
 
 /// The paths that a policy denies, each with the denying rule list: `egress` at the sender or `ingress` at the
 /// receiver.
-type Closed = BTreeMap<Way, &'static str>;
+type DeniedPaths = BTreeMap<TrafficPath, &'static str>;
 
 /// Checks every received datagram against the policies of the epoch in which it was sent.
-struct Watch {
+struct Checker {
     chatter: Chatter,
     /// The first epoch after the last change, and the first after the previous change.
     since: [u64; 2],
     /// The paths denied since the last change.
-    closed: Closed,
+    denied: DeniedPaths,
     /// The paths that the same rule list also denied before the last change, and therefore during it.
-    throughout: Closed,
+    denied_during_change: DeniedPaths,
 }
 
-impl Watch {
+impl Checker {
     fn new(chatter: Chatter) -> Self {
         Self {
             chatter,
             since: [0; 2],
-            closed: Closed::new(),
-            throughout: Closed::new(),
+            denied: DeniedPaths::new(),
+            denied_during_change: DeniedPaths::new(),
         }
     }
 
     /// Records that a change has been applied.
     fn changed(&mut self, domains: &[Domain]) {
-        self.since = [self.chatter.next(), self.since[0]];
-        let closed: Closed = domains.iter().flat_map(Domain::closed).collect();
-        let former = std::mem::replace(&mut self.closed, closed.clone());
-        self.throughout = closed;
-        self.throughout.retain(|way, list| former.get(way) == Some(list));
+        self.since = [self.chatter.next_epoch(), self.since[0]];
+        let closed: DeniedPaths = domains.iter().flat_map(Domain::denied_paths).collect();
+        let former = std::mem::replace(&mut self.denied, closed.clone());
+        self.denied_during_change = closed;
+        self.denied_during_change
+            .retain(|way, list| former.get(way) == Some(list));
     }
 
     /// Fails if a datagram crossed domains or passed a deny rule.
-    fn check(&self, heard: &BTreeSet<Heard>) -> Result<()> {
+    fn check(&self, received: &BTreeSet<Received>) -> Result<()> {
         let domain = |name: &str| name.split('/').next().map(str::to_owned);
-        for Heard { way, moment } in heard {
+        for Received { way, moment } in received {
             ensure!(
                 domain(&way.by) == domain(&way.from),
                 "isolation is broken: {way:?} at {moment}"
             );
             let closed = match self.since {
-                [last, _] if *moment >= last => &self.closed,
-                [_, former] if *moment >= former => &self.throughout,
+                [last, _] if *moment >= last => &self.denied,
+                [_, former] if *moment >= former => &self.denied_during_change,
                 // Sent before the last two changes, and received late.
                 _ => continue,
             };
@@ -125,20 +126,20 @@ impl Watch {
 
     /// Checks that, between changes, allowed traffic arrives and denied traffic does not. Returns the number of allowed
     /// paths.
-    fn settled(&self, domains: &[Domain]) -> Result<usize> {
+    fn check_steady_state(&self, domains: &[Domain]) -> Result<usize> {
         let moment = self.since[0];
-        let open: BTreeSet<Way> = domains.iter().flat_map(Domain::open).collect();
+        let open: BTreeSet<TrafficPath> = domains.iter().flat_map(Domain::allowed_paths).collect();
         // The second pass gives denied traffic as much time again to show up.
         for _ in 0..2 {
             let mut missing = open.clone();
             // The inner error is fatal: a violation must not be retried.
             eventually("all allowed traffic arrives", || {
-                let heard = self.chatter.heard();
-                if let Err(wrong) = self.check(&heard) {
+                let received = self.chatter.take_received();
+                if let Err(wrong) = self.check(&received) {
                     return Ok(Err(wrong));
                 }
-                for heard in heard.iter().filter(|heard| heard.moment == moment) {
-                    missing.remove(&heard.way);
+                for received in received.iter().filter(|received| received.moment == moment) {
+                    missing.remove(&received.way);
                 }
                 match missing.first() {
                     None => Ok(Ok(())),
@@ -152,7 +153,7 @@ impl Watch {
     /// Stops the traffic, and checks the remaining datagrams.
     fn end(mut self) -> Result<()> {
         self.chatter.stop();
-        self.check(&self.chatter.heard())
+        self.check(&self.chatter.take_received())
     }
 }
 
@@ -165,7 +166,7 @@ struct Domain {
     deny: Option<(&'static str, &'static str, &'static str)>,
     roam: Netns,
     /// The host of the roaming endpoint, if it is attached.
-    at: Option<&'static str>,
+    roaming_host: Option<&'static str>,
 }
 
 impl Domain {
@@ -178,7 +179,7 @@ impl Domain {
             endpoints: all.collect(),
             deny: None,
             roam: Netns::make(lab.netns(&format!("roam-{name}")))?,
-            at: None,
+            roaming_host: None,
         };
         domain.endpoints.insert(
             "roam".to_owned(),
@@ -197,8 +198,8 @@ impl Domain {
         )
     }
 
-    fn talkers(&self, lab: &Lab) -> Vec<Talker> {
-        let talker = |name: &String| Talker {
+    fn participants(&self, lab: &Lab) -> Vec<Participant> {
+        let talker = |name: &String| Participant {
             domain: self.name.clone(),
             name: name.clone(),
             netns: match name.as_str() {
@@ -214,13 +215,13 @@ impl Domain {
     }
 
     /// All paths between the endpoints, attached or not, each with the rule list that denies it, if any.
-    fn ways(&self) -> Vec<(Way, Option<&'static str>)> {
+    fn paths(&self) -> Vec<(TrafficPath, Option<&'static str>)> {
         let mut ways = Vec::new();
         for (from, (_, from_team)) in &self.endpoints {
             for (by, (_, by_team)) in self.endpoints.iter().filter(|(by, _)| *by != from) {
                 let speaks = self.deny.filter(|(_, from, to)| (from, to) == (from_team, by_team));
                 ways.extend([true, false].map(|ipv4| {
-                    let way = Way {
+                    let way = TrafficPath {
                         by: format!("{}/{by}", self.name),
                         from: format!("{}/{from}", self.name),
                         ipv4,
@@ -232,32 +233,32 @@ impl Domain {
         ways
     }
 
-    fn closed(&self) -> Closed {
-        let all = self.ways().into_iter();
+    fn denied_paths(&self) -> DeniedPaths {
+        let all = self.paths().into_iter();
         all.filter_map(|(way, list)| Some((way, list?))).collect()
     }
 
     /// The allowed paths between attached endpoints.
-    fn open(&self) -> BTreeSet<Way> {
+    fn allowed_paths(&self) -> BTreeSet<TrafficPath> {
         let roam = format!("{}/roam", self.name);
-        let is_here = |way: &Way| self.at.is_some() || (way.by != roam && way.from != roam);
-        let all = self.ways().into_iter();
+        let is_here = |way: &TrafficPath| self.roaming_host.is_some() || (way.by != roam && way.from != roam);
+        let all = self.paths().into_iter();
         all.filter(|(way, list)| list.is_none() && is_here(way))
             .map(|(way, _)| way)
             .collect()
     }
 
     /// Makes a random change through a random host, and waits until it is applied.
-    fn change(&mut self, lab: &Lab, dice: &mut Dice) -> Result<()> {
-        let (host, domain) = (dice.pick(&HOSTS), self.name.clone());
-        match dice.roll(4) {
+    fn change(&mut self, lab: &Lab, rng: &mut Rng) -> Result<()> {
+        let (host, domain) = (rng.pick(&HOSTS), self.name.clone());
+        match rng.below(4) {
             0 => {
-                let (from, to) = (dice.pick(&TEAMS), dice.pick(&TEAMS));
-                let (subject, list, far, other) = match dice.roll(2) {
+                let (from, to) = (rng.pick(&TEAMS), rng.pick(&TEAMS));
+                let (subject, list, far, other) = match rng.below(2) {
                     0 => (to, "ingress", "from", from),
                     _ => (from, "egress", "to", to),
                 };
-                say(format!("{domain}: {list} of {subject} denied {far} {other}"));
+                progress(format!("{domain}: {list} of {subject} denied {far} {other}"));
                 let select = |team| format!("{{matchLabels: {{team: {team}}}}}");
                 let rule = format!("{{action: deny, {far}: {{selector: {}}}}}", select(other));
                 lab.must_apply(
@@ -269,24 +270,24 @@ impl Domain {
                 )?;
                 self.deny = Some((list, from, to));
             }
-            1 if self.deny.is_some() && dice.roll(3) == 0 => {
-                say(format!("{domain}: no policy"));
+            1 if self.deny.is_some() && rng.below(3) == 0 => {
+                progress(format!("{domain}: no policy"));
                 lab.ctl(host, &["delete", "policy", "churn", "-d", &domain])?;
                 // `delete` does not wait. Waiting for a later change ensures that the deletion is applied too.
                 lab.must_apply(
                     host,
                     &format!(
                         "{{kind: Domain, name: {domain}, spec: {{defaultPolicy: allow, description: \"{}\"}}}}",
-                        dice.roll(1 << 20)
+                        rng.below(1 << 20)
                     ),
                 )?;
                 self.deny = None;
             }
-            2 => self.roams(lab, dice)?,
+            2 => self.move_roaming_endpoint(lab, rng)?,
             _ => {
                 let names: Vec<String> = self.endpoints.keys().cloned().collect();
-                let (name, team) = (dice.pick(&names), dice.pick(&TEAMS));
-                say(format!("{domain}/{name} is of team {team}"));
+                let (name, team) = (rng.pick(&names), rng.pick(&TEAMS));
+                progress(format!("{domain}/{name} is of team {team}"));
                 self.endpoints.entry(name.clone()).and_modify(|(_, of)| *of = team);
                 lab.must_apply(host, &self.manifest(&name))?;
             }
@@ -294,26 +295,26 @@ impl Domain {
         Ok(())
     }
 
-    fn roams(&mut self, lab: &Lab, dice: &mut Dice) -> Result<()> {
+    fn move_roaming_endpoint(&mut self, lab: &Lab, rng: &mut Rng) -> Result<()> {
         let endpoint = format!("{}/roam", self.name);
-        if let Some(host) = self.at.take() {
+        if let Some(host) = self.roaming_host.take() {
             lab.ctl(host, &["endpoint", "detach", &endpoint])?;
         }
-        let host = dice.pick(&HOSTS);
-        if dice.roll(4) == 0 {
-            say(format!("{endpoint} is nowhere"));
+        let host = rng.pick(&HOSTS);
+        if rng.below(4) == 0 {
+            progress(format!("{endpoint} is nowhere"));
             return Ok(());
         }
-        say(format!("{endpoint} is on {host}"));
+        progress(format!("{endpoint} is on {host}"));
         let attach = lab.try_ctl(host, &["endpoint", "attach", &endpoint, "--netns", &self.roam.name])?;
         if attach.status.success() {
-            self.at = Some(host);
+            self.roaming_host = Some(host);
             return Ok(());
         }
         let why = String::from_utf8_lossy(&attach.stderr).into_owned();
         // A fifth move within three minutes is refused.
         ensure!(attach.status.code() == Some(75), "{why}");
-        say(why.trim());
+        progress(why.trim());
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
 use fabric_tests::deadline::{DEADLINE, eventually};
-use fabric_tests::lab::{repository, tested};
+use fabric_tests::lab::{repository, tested_binaries};
 use fabric_tests::netns::{Netns, command, inside, run};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on, step};
@@ -74,7 +74,7 @@ impl Release {
         let host = Netns::host(name)?;
         host.ip("link add port0 type veth peer name guest0")?;
         host.ip("link set guest0 up")?;
-        let mut node = Peer::new(&host.name, &tested()?, "host-1", "192.0.2.1")?;
+        let mut node = Peer::new(&host.name, &tested_binaries()?, "host-1", "192.0.2.1")?;
         run(Command::new("tar")
             .arg("-xf")
             .arg(fixtures.join("data.tar.xz"))
@@ -143,7 +143,7 @@ fn data_directory(release: &Release) -> Result<()> {
 
 fn backup(release: &Release) -> Result<()> {
     let host = Netns::host("restored")?;
-    let mut node = Peer::new(&host.name, &tested()?, "host-1", "192.0.2.1")?;
+    let mut node = Peer::new(&host.name, &tested_binaries()?, "host-1", "192.0.2.1")?;
     let restored = node.node(&["init", "--restore", text(&release.fixtures.join("backup"))?])?;
     ensure!(restored.status.success(), "{restored:?}");
     node.start()?;
@@ -178,7 +178,7 @@ fn routes(release: &Release) -> Result<()> {
 
 fn names(release: &Release) -> Result<()> {
     let mut list = Command::new(repository().join("tests/releases/names.sh"));
-    let current = run(list.arg(tested()?).arg(release.node.folder().join("api.sock")))?;
+    let current = run(list.arg(tested_binaries()?).arg(release.node.folder().join("api.sock")))?;
     let current = String::from_utf8(current.stdout)?;
     let recorded = fs::read_to_string(release.fixtures.join("names.txt"))?;
     let missing: Vec<_> = recorded

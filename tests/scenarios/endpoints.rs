@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{eventually, within};
 use fabric_tests::flow::{End, tcp};
-use fabric_tests::frame::{Station, udp};
+use fabric_tests::frame::{Addresses, udp};
+use fabric_tests::inject::{ipv4, links, single_object};
 use fabric_tests::lab::{Lab, Underlay, parse_mac};
 use fabric_tests::machine::Machine;
 use fabric_tests::netns::{Netns, command, inside, run};
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::{ipv4, links, one};
+use fabric_tests::scenario::{on_lab, progress, step};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 /// The timeout for a deleted endpoint's address to become free: a hold-down time, plus every host's confirmation.
-const FREED: Duration = Duration::from_secs(90);
+const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn main() -> ExitCode {
     on_lab(
@@ -39,29 +39,29 @@ fn attach(lab: &Lab, host: &str, endpoint: &str, netns: &Netns) -> Result<std::p
 fn moves(lab: &Lab) -> Result<()> {
     let manifest = "{kind: Endpoint, domain: red, name: mover, spec: {network: lan, addresses: [10.0.0.70]}}";
     lab.must_apply("fab1", manifest)?;
-    let (home, away) = (Netns::make(lab.netns("mover"))?, Netns::make(lab.netns("away"))?);
-    ensure!(attach(lab, "fab1", "red/mover", &home)?.status.success());
+    let (origin, away) = (Netns::make(lab.netns("mover"))?, Netns::make(lab.netns("away"))?);
+    ensure!(attach(lab, "fab1", "red/mover", &origin)?.status.success());
     let address: IpAddr = "10.0.0.70".parse()?;
     let end = |netns: &Netns| End {
         netns: netns.name.clone(),
         address,
     };
     let other = End::of(lab.workload("red-web-2")?, address);
-    tcp(&other, &end(&home), 1000)?;
+    tcp(&other, &end(&origin), 1000)?;
 
-    say("move into a namespace that already has an eth0");
+    progress("move into a namespace that already has an eth0");
     run(command(&away.name, "ip").args(["link", "add", "eth0", "type", "veth", "peer", "name", "eth1"]))?;
     let refused = attach(lab, "fab2", "red/mover", &away)?;
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(refused.status.code() == Some(1), "{refused:?}");
     ensure!(words.contains("stays where it is") && words.contains("eth0"), "{words}");
     for host in HOSTS {
-        let object = one(lab.json(host, &["get", "endpoint", "mover", "-d", "red"])?)?;
+        let object = single_object(lab.json(host, &["get", "endpoint", "mover", "-d", "red"])?)?;
         ensure!(object["status"].to_string().contains("fab1"), "{host}: {object}");
     }
-    tcp(&other, &end(&home), 1000)?;
+    tcp(&other, &end(&origin), 1000)?;
 
-    say("concurrent failing moves are all refused");
+    progress("concurrent failing moves are all refused");
     std::thread::scope(|scope| {
         let tries = [(); 12].map(|()| scope.spawn(|| attach(lab, "fab2", "red/mover", &away)));
         for refused in tries {
@@ -71,29 +71,29 @@ fn moves(lab: &Lab) -> Result<()> {
         }
         anyhow::Ok(())
     })?;
-    tcp(&other, &end(&home), 1000)?;
+    tcp(&other, &end(&origin), 1000)?;
 
-    say("move into a suitable namespace");
+    progress("move into a suitable namespace");
     run(command(&away.name, "ip").args(["link", "del", "eth0"]))?;
     let moved = attach(lab, "fab2", "red/mover", &away)?;
-    let said = String::from_utf8_lossy(&moved.stderr);
+    let stderr = String::from_utf8_lossy(&moved.stderr);
     ensure!(
-        moved.status.success() && said.contains("moved from fab1") && said.contains(&home.name),
+        moved.status.success() && stderr.contains("moved from fab1") && stderr.contains(&origin.name),
         "{moved:?}"
     );
     tcp(&other, &end(&away), 1000)?;
     eventually("the interface is removed from the old namespace", || {
-        let links = run(command(&home.name, "ip").args(["-o", "link", "show"]))?;
+        let links = run(command(&origin.name, "ip").args(["-o", "link", "show"]))?;
         ensure!(!String::from_utf8_lossy(&links.stdout).contains("eth0"));
         Ok(())
     })?;
 
-    say("delete warns about the attached workload");
-    let told = lab.json("fab3", &["delete", "endpoint", "mover", "-d", "red"])?;
-    let warning = told["warnings"][0].as_str().unwrap_or_default();
+    progress("delete warns about the attached workload");
+    let response = lab.json("fab3", &["delete", "endpoint", "mover", "-d", "red"])?;
+    let warning = response["warnings"][0].as_str().unwrap_or_default();
     ensure!(
         warning.contains("Endpoint red/mover on fab2") && warning.contains(&away.name),
-        "{told}"
+        "{response}"
     );
     eventually("the interface is removed from the namespace", || {
         let links = run(command(&away.name, "ip").args(["-o", "link", "show"]))?;
@@ -109,14 +109,14 @@ fn reuse(lab: &Lab) -> Result<()> {
         "{kind: Network, domain: red, name: few, spec: {subnets: [10.77.0.0/29]}}",
     )?;
     for (round, host) in HOSTS.into_iter().enumerate() {
-        say(format!("all addresses on {host}"));
+        progress(format!("all addresses on {host}"));
         let mut made = Vec::new();
         for number in 0..5 {
             let name = format!("few-{round}-{number}");
             let manifest = format!("{{kind: Endpoint, domain: red, name: {name}, spec: {{network: few}}}}");
             lab.must_apply("fab1", &manifest)?;
             let netns = Netns::make(lab.netns(&name))?;
-            within(FREED, format!("{name} gets an address"), || {
+            within(ADDRESS_RELEASE_TIMEOUT, format!("{name} gets an address"), || {
                 let tried = attach(lab, host, &format!("red/{name}"), &netns)?;
                 ensure!(tried.status.success(), "{}", String::from_utf8_lossy(&tried.stderr));
                 Ok(())
@@ -140,8 +140,8 @@ fn restart(lab: &Lab) -> Result<()> {
         "fab2",
         "{kind: Endpoint, domain: red, name: vm-2, spec: {network: lan, addresses: [10.0.0.71]}}",
     )?;
-    let object = one(lab.json("fab1", &["get", "endpoint", "vm-2", "-d", "red"])?)?;
-    let own = Station {
+    let object = single_object(lab.json("fab1", &["get", "endpoint", "vm-2", "-d", "red"])?)?;
+    let own = Addresses {
         mac: parse_mac(object["spec"]["mac"].as_str().context("a MAC address")?)?,
         ip: "10.0.0.71".parse()?,
     };
@@ -152,9 +152,9 @@ fn restart(lab: &Lab) -> Result<()> {
     machine.start()?;
     let index = index(lab)?;
     lab.ctl("fab1", &["endpoint", "attach", "red/vm-2", "--interface", "vm2"])?;
-    talk(&machine, own, ipv4(other), &socket)?;
+    check_round_trip(&machine, own, ipv4(other), &socket)?;
 
-    say("another domain cannot attach the same interface");
+    progress("another domain cannot attach the same interface");
     lab.must_apply(
         "fab1",
         "{kind: Endpoint, domain: blue, name: vm-2, spec: {network: lan}}",
@@ -167,22 +167,22 @@ fn restart(lab: &Lab) -> Result<()> {
     );
     lab.ctl("fab1", &["delete", "endpoint", "vm-2", "-d", "blue"])?;
 
-    say("killed");
+    progress("killed");
     machine.kill()?;
     eventually("the endpoint waits for its interface", || {
-        let object = one(lab.json("fab1", &["get", "endpoint", "vm-2", "-d", "red"])?)?;
+        let object = single_object(lab.json("fab1", &["get", "endpoint", "vm-2", "-d", "red"])?)?;
         ensure!(object["status"].to_string().contains("PortWaiting"), "{object}");
         Ok(())
     })?;
 
-    say("started again, with another interface of the name");
+    progress("started again, with another interface of the name");
     machine.start()?;
     ensure!(self::index(lab)? != index, "the index is the same");
-    talk(&machine, own, ipv4(other), &socket)?;
+    check_round_trip(&machine, own, ipv4(other), &socket)?;
 
-    say("killed and started at once");
+    progress("killed and started at once");
     machine.start()?;
-    talk(&machine, own, ipv4(other), &socket)?;
+    check_round_trip(&machine, own, ipv4(other), &socket)?;
     lab.ctl("fab1", &["endpoint", "detach", "red/vm-2"])?;
     lab.ctl("fab1", &["delete", "endpoint", "vm-2", "-d", "red"])
 }
@@ -197,7 +197,7 @@ fn index(lab: &Lab) -> Result<u64> {
 }
 
 /// Checks a UDP round trip from the VM to the workload.
-fn talk(machine: &Machine, own: Station, other: Station, socket: &UdpSocket) -> Result<()> {
+fn check_round_trip(machine: &Machine, own: Addresses, other: Addresses, socket: &UdpSocket) -> Result<()> {
     eventually("a UDP round trip from the VM", || {
         machine.send(&udp(own, other, PORT)?)?;
         let mut datagram = [0; 64];

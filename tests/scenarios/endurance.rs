@@ -8,22 +8,22 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use fabric_tests::clients::{Clients, acknowledged, check};
 use fabric_tests::deadline::{eventually, repeatedly};
-use fabric_tests::fault::{Stopped, began, strip};
-use fabric_tests::flow::everything;
+use fabric_tests::fault::{Stopped, start_time, wipe_kernel_state};
+use fabric_tests::flow::check_connectivity;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::run;
-use fabric_tests::scenario::{on_lab, say, step, tiered};
+use fabric_tests::scenario::{on_lab, progress, step, tiered};
 
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
 /// The hosts to reinstall. The anchors fab1 and fab2 stay up, so there is a quorum for removals and joins.
-const ANEW: [&str; 2] = ["fab3", "fab4"];
-const SPLIT: Duration = Duration::from_secs(60);
+const REINSTALLED: [&str; 2] = ["fab3", "fab4"];
+const PARTITION_TIME: Duration = Duration::from_secs(60);
 const STALL: Duration = Duration::from_secs(20);
 /// Replaces both durations in the default tier. The fault still lasts until the peers are declared dead.
 const BRIEF: Duration = Duration::from_secs(5);
 const CLIENTS: u64 = 3;
 /// The maximum spread of the daemons' start times after a power cut.
-const AT_ONCE: Duration = Duration::from_secs(10);
+const START_SPREAD_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) fn main() -> ExitCode {
     on_lab(
@@ -31,10 +31,10 @@ pub(crate) fn main() -> ExitCode {
         4,
         Underlay::Ipv4,
         vec![
-            step("hosts_converge_after_a_long_partition", split),
+            step("hosts_converge_after_a_long_partition", partition),
             step("long_daemon_pause_does_not_interrupt_traffic", stall),
             step("power_cut_loses_no_acknowledged_write", power_cut),
-            step("reinstalled_hosts_reuse_their_addresses", anew),
+            step("reinstalled_hosts_reuse_their_addresses", reinstall),
         ],
     )
 }
@@ -43,7 +43,7 @@ fn flows(lab: &Lab, pairs: &[(u8, u8)]) -> Result<()> {
     for domain in ["red", "blue"] {
         for (from, to) in pairs {
             let workload = |number| lab.workload(&format!("{domain}-web-{number}"));
-            everything(workload(from)?, workload(to)?)?;
+            check_connectivity(workload(from)?, workload(to)?)?;
         }
     }
     Ok(())
@@ -58,9 +58,9 @@ fn all_live(lab: &Lab) -> Result<()> {
 }
 
 /// Checks that all hosts are live, have converged, have every acknowledged write, and forward traffic.
-fn whole(lab: &Lab, clients: Clients) -> Result<()> {
+fn check_recovery(lab: &Lab, clients: Clients) -> Result<()> {
     let written = clients.stop()?;
-    say(format!("{} acknowledged writes", acknowledged(&written)));
+    progress(format!("{} acknowledged writes", acknowledged(&written)));
     ensure!(
         written.iter().all(|client| client.count > 0),
         "a client wrote nothing: {written:?}"
@@ -76,14 +76,14 @@ fn whole(lab: &Lab, clients: Clients) -> Result<()> {
     })
 }
 
-fn split(lab: &Lab) -> Result<()> {
+fn partition(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "split", CLIENTS)?;
     lab.sh(&["cut", "fab1", "fab2"])?;
-    repeatedly(tiered(BRIEF, SPLIT), || flows(lab, &[(1, 2), (3, 4)]))?;
+    repeatedly(tiered(BRIEF, PARTITION_TIME), || flows(lab, &[(1, 2), (3, 4)]))?;
     lab.wait_peer(&["fab1", "fab2"], "fab3", "dead")?;
     lab.wait_peer(&["fab3", "fab4"], "fab1", "dead")?;
     lab.sh(&["heal"])?;
-    whole(lab, clients)
+    check_recovery(lab, clients)
 }
 
 /// The peers declare the paused daemon dead, but its workloads must stay reachable throughout.
@@ -93,7 +93,7 @@ fn stall(lab: &Lab) -> Result<()> {
     lab.wait_peer(&["fab1", "fab2", "fab4"], "fab3", "dead")?;
     repeatedly(tiered(BRIEF, STALL), || flows(lab, &[(2, 3), (3, 4)]))?;
     drop(stopped);
-    whole(lab, clients)
+    check_recovery(lab, clients)
 }
 
 /// All hosts restart at once, so each starts from its own disk with no peer available.
@@ -104,7 +104,7 @@ fn power_cut(lab: &Lab) -> Result<()> {
         lab.sh(&["kill", host])?;
     }
     for host in HOSTS {
-        strip(lab, host)?;
+        wipe_kernel_state(lab, host)?;
     }
     thread::scope(|scope| {
         let starts = HOSTS.map(|host| scope.spawn(move || lab.sh(&["start", host])));
@@ -112,7 +112,7 @@ fn power_cut(lab: &Lab) -> Result<()> {
         ends.try_for_each(|end| end.unwrap_or_else(|_| bail!("a start panicked")))
     })?;
     let began = HOSTS
-        .map(|host| began(lab, host))
+        .map(|host| start_time(lab, host))
         .into_iter()
         .collect::<Result<Vec<_>>>()?;
     let apart = began
@@ -121,10 +121,10 @@ fn power_cut(lab: &Lab) -> Result<()> {
         .zip(began.iter().min())
         .map(|(last, first)| *last - *first);
     ensure!(
-        apart.is_some_and(|apart| apart < AT_ONCE),
+        apart.is_some_and(|apart| apart < START_SPREAD_MAX),
         "they started {apart:?} apart"
     );
-    whole(lab, clients)
+    check_recovery(lab, clients)
 }
 
 fn id(lab: &Lab, host: &str) -> Result<String> {
@@ -134,12 +134,12 @@ fn id(lab: &Lab, host: &str) -> Result<String> {
 
 /// Two hosts lose all their data. Their old nodes are removed, and they rejoin as new nodes with the same names and
 /// addresses.
-fn anew(lab: &Lab) -> Result<()> {
+fn reinstall(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab, "anew", CLIENTS)?;
-    let before = ANEW.map(|host| id(lab, host));
-    for host in ANEW {
+    let before = REINSTALLED.map(|host| id(lab, host));
+    for host in REINSTALLED {
         lab.sh(&["kill", host])?;
-        strip(lab, host)?;
+        wipe_kernel_state(lab, host)?;
         std::fs::remove_dir_all(lab.host_folder(host).join("data"))?;
     }
     for old in before {
@@ -147,7 +147,7 @@ fn anew(lab: &Lab) -> Result<()> {
     }
     let answer = lab.json("fab1", &["token", "create", "--uses", "2"])?;
     let token = answer["token"].as_str().context("no token")?;
-    for host in ANEW {
+    for host in REINSTALLED {
         let config = lab.host_folder(host).join("config.toml");
         eventually(format!("{host} joins"), || {
             run(lab
@@ -160,13 +160,13 @@ fn anew(lab: &Lab) -> Result<()> {
     clients.wait(30)?;
     let written = clients.stop()?;
     all_live(lab)?;
-    for host in ANEW {
+    for host in REINSTALLED {
         for workload in lab.workloads.iter().filter(|workload| workload.host == host) {
             let endpoint = workload.name.replacen('-', "/", 1);
             lab.ctl(host, &["endpoint", "attach", &endpoint, "--netns", &workload.netns])?;
         }
     }
-    say(format!("{} acknowledged writes", acknowledged(&written)));
+    progress(format!("{} acknowledged writes", acknowledged(&written)));
     check(lab, &written)?;
     eventually("all workloads reach each other", || {
         flows(lab, &[(1, 2), (2, 3), (3, 4), (4, 1)])

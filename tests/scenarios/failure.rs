@@ -4,14 +4,14 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use fabric_tests::clients::{Clients, Written, acknowledged, check};
+use fabric_tests::clients::{Clients, WriteRecord, acknowledged, check};
 use fabric_tests::deadline::eventually;
-use fabric_tests::fault::{Stopped, strip};
-use fabric_tests::flow::{End, everything, tcp};
+use fabric_tests::fault::{Stopped, wipe_kernel_state};
+use fabric_tests::flow::{End, check_connectivity, tcp};
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::run;
 use fabric_tests::numbered::Numbered;
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, progress, step};
 use serde_json::json;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
@@ -27,10 +27,10 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("forwarding_continues_while_the_daemon_is_down", killed_daemon),
             step("daemon_restart_loses_no_datagram", restarted),
-            step("paused_daemon_raises_an_alarm_and_disrupts_nothing", stood_still),
+            step("paused_daemon_raises_an_alarm_and_disrupts_nothing", paused_daemon),
             step("powered_off_host_is_declared_dead_and_others_keep_forwarding", host_off),
             step("rebooted_host_recovers_its_state_and_endpoints", host_back),
-            step("writes_during_a_partition_replicate_after_it_heals", split),
+            step("writes_during_a_partition_replicate_after_it_heals", partition),
             step("third_host_relays_gossip_around_a_one_way_cut", one_way),
             step("tcp_survives_packet_loss", loss),
             step("heavy_packet_loss_causes_no_divergence_or_false_deaths", heavy_loss),
@@ -44,7 +44,7 @@ fn all_flows(lab: &Lab, numbers: &[u8]) -> Result<()> {
     for domain in ["red", "blue"] {
         for (a, b) in numbers.iter().zip(numbers.iter().cycle().skip(1)) {
             let (from, to) = (format!("{domain}-web-{a}"), format!("{domain}-web-{b}"));
-            everything(lab.workload(&from)?, lab.workload(&to)?)?;
+            check_connectivity(lab.workload(&from)?, lab.workload(&to)?)?;
         }
     }
     Ok(())
@@ -57,10 +57,10 @@ fn eventually_all_flows(lab: &Lab) -> Result<()> {
 fn killed_daemon(lab: &Lab) -> Result<()> {
     lab.sh(&["kill", "fab2"])?;
     all_flows(lab, &[1, 2, 3])?;
-    say("forwarded with fab2's daemon killed");
+    progress("forwarded with fab2's daemon killed");
     lab.wait_peer(&["fab1", "fab3"], "fab2", "dead")?;
     all_flows(lab, &[1, 2, 3])?;
-    say("and after the others noticed");
+    progress("and after the others noticed");
     lab.sh(&["start", "fab2"])?;
     lab.wait_peer(&["fab1", "fab3"], "fab2", "live")?;
     all_flows(lab, &[1, 2, 3])?;
@@ -87,8 +87,8 @@ fn has_alarm(lab: &Lab, host: &str, name: &str) -> Result<bool> {
 
 /// A resumed daemon has missed all heartbeats. It must only raise the `ticks-late` alarm: no datagram is lost, no path
 /// goes down, and nothing is written.
-fn stood_still(lab: &Lab) -> Result<()> {
-    let before = lab.agreed(&HOSTS)?;
+fn paused_daemon(lab: &Lab) -> Result<()> {
+    let before = lab.converged_objects(&HOSTS)?;
     let [one, two, three] = ["red-web-1", "red-web-2", "red-web-3"].map(|name| lab.workload(name));
     let (one, two, three) = (one?, two?, three?);
     let flows = [
@@ -130,7 +130,7 @@ fn stood_still(lab: &Lab) -> Result<()> {
         );
     }
     flows.into_iter().try_for_each(Numbered::all_arrived)?;
-    let after = lab.agreed(&HOSTS)?;
+    let after = lab.converged_objects(&HOSTS)?;
     ensure!(before == after, "something was written: {before} {after}");
     Ok(())
 }
@@ -140,14 +140,16 @@ fn host_off(lab: &Lab) -> Result<()> {
     lab.wait_peer(&["fab1", "fab2"], "fab3", "dead")?;
     all_flows(lab, &[1, 2])?;
     for host in ["fab1", "fab2"] {
-        eventually(format!("{host} reports fab3 as unreachable"), || unreachable(lab, host))?;
+        eventually(format!("{host} reports fab3 as unreachable"), || {
+            check_unreachable_status(lab, host)
+        })?;
     }
     Ok(())
 }
 
 /// Checks that an endpoint's status lists the dead host as unreachable instead of programmed, and marks its attachment
 /// dead.
-fn unreachable(lab: &Lab, host: &str) -> Result<()> {
+fn check_unreachable_status(lab: &Lab, host: &str) -> Result<()> {
     let of = ["describe", "endpoint", "web-3", "-d", "red"];
     let status = &lab.json(host, &of)?["status"];
     let programmed = &status["programmed"];
@@ -175,7 +177,7 @@ fn host_back(lab: &Lab) -> Result<()> {
     eventually_all_flows(lab)
 }
 
-fn split(lab: &Lab) -> Result<()> {
+fn partition(lab: &Lab) -> Result<()> {
     let endpoint = |name: &str| format!("{{kind: Endpoint, domain: red, name: {name}, spec: {{network: lan}}}}");
     lab.sh(&["cut", "fab1"])?;
     for (host, name) in [("fab1", "alone-1"), ("fab2", "pair-1")] {
@@ -205,7 +207,7 @@ fn split(lab: &Lab) -> Result<()> {
 }
 
 /// Creates an endpoint through each host without requiring confirmation, then deletes them. Both must replicate.
-fn written(lab: &Lab, hosts: &[&str], name: &str) -> Result<()> {
+fn check_replication(lab: &Lab, hosts: &[&str], name: &str) -> Result<()> {
     for host in hosts {
         let endpoint = format!("{{kind: Endpoint, domain: red, name: {name}-{host}, spec: {{network: lan}}}}");
         let output = lab.apply(host, &endpoint)?;
@@ -221,12 +223,12 @@ fn written(lab: &Lab, hosts: &[&str], name: &str) -> Result<()> {
 
 /// Has clients write through all hosts while `fault` is injected and persists. Every acknowledged write must reach all
 /// hosts despite the fault.
-fn clients_write(lab: &Lab, name: &str, fault: impl FnOnce() -> Result<()>) -> Result<Vec<Written>> {
+fn clients_write(lab: &Lab, name: &str, fault: impl FnOnce() -> Result<()>) -> Result<Vec<WriteRecord>> {
     let clients = Clients::start(lab, name, CLIENTS)?;
     fault()?;
     clients.wait(WRITES)?;
     let written = clients.stop()?;
-    say(format!("{} acknowledged writes", acknowledged(&written)));
+    progress(format!("{} acknowledged writes", acknowledged(&written)));
     ensure!(
         written.iter().all(|client| client.count > 0),
         "a client wrote nothing: {written:?}"
@@ -249,7 +251,7 @@ fn nobody_is_dead(lab: &Lab) -> Result<()> {
 }
 
 /// Heals the network, and waits until all peers are live and traffic flows.
-fn healed(lab: &Lab) -> Result<()> {
+fn heal(lab: &Lab) -> Result<()> {
     lab.sh(&["heal"])?;
     for host in HOSTS {
         let others: Vec<_> = HOSTS.into_iter().filter(|other| *other != host).collect();
@@ -265,19 +267,19 @@ fn one_way(lab: &Lab) -> Result<()> {
         lab.wait_peer(&["fab1"], "fab3", "suspect")?;
         lab.wait_peer(&["fab3"], "fab1", "suspect")
     })?;
-    written(lab, &["fab1", "fab3"], "way")?;
+    check_replication(lab, &["fab1", "fab3"], "way")?;
     // fab2 relays the heartbeats of both.
     nobody_is_dead(lab)?;
     all_flows(lab, &[1, 2])?;
-    healed(lab)?;
+    heal(lab)?;
     check(lab, &by_clients)
 }
 
 fn heavy_loss(lab: &Lab) -> Result<()> {
     let by_clients = clients_write(lab, "lossy", || lab.sh(&["loss", "30"]))?;
-    written(lab, &HOSTS, "lossy")?;
+    check_replication(lab, &HOSTS, "lossy")?;
     nobody_is_dead(lab)?;
-    healed(lab)?;
+    heal(lab)?;
     check(lab, &by_clients)
 }
 
@@ -293,12 +295,12 @@ fn loss(lab: &Lab) -> Result<()> {
 }
 
 fn from_disk(lab: &Lab) -> Result<()> {
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     for host in HOSTS {
         lab.sh(&["kill", host])?;
     }
     for host in HOSTS {
-        strip(lab, host)?;
+        wipe_kernel_state(lab, host)?;
     }
     let (from, to) = (lab.workload("red-web-1")?, lab.workload("red-web-2")?);
     let stripped = tcp(

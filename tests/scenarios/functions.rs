@@ -8,12 +8,12 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::fault::pins;
-use fabric_tests::flow::everything;
+use fabric_tests::flow::check_connectivity;
+use fabric_tests::inject::links;
 use fabric_tests::lab::{Lab, Underlay, repository};
 use fabric_tests::netns::run;
 use fabric_tests::numbered::Numbered;
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::links;
+use fabric_tests::scenario::{on_lab, progress, step};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -30,7 +30,7 @@ pub(crate) fn main() -> ExitCode {
         Underlay::Ipv4,
         vec![
             step("function_is_replaced_without_packet_loss", swapped),
-            step("function_survives_a_daemon_restart", outlives),
+            step("function_survives_a_daemon_restart", survives_restart),
             step("purge_removes_everything_and_the_next_start_recovers", purged),
         ],
     )
@@ -41,9 +41,9 @@ const DROP: &str = "#include \"fabric_function.h\"\nFABRIC_LICENCE(\"Dual MIT/GP
                     FABRIC_FUNCTION int drop(struct __sk_buff *skb) { (void)skb; return FABRIC_DROP; }\n";
 
 /// The test functions, compiled as `datapath/sdk/README.md` describes.
-struct Built(TempDir);
+struct CompiledFunctions(TempDir);
 
-impl Built {
+impl CompiledFunctions {
     fn new() -> Result<Self> {
         let built = Self(tempfile::tempdir()?);
         let drop = built.0.path().join("drop.c");
@@ -93,17 +93,17 @@ fn must_drop(lab: &Lab) -> Result<()> {
         Ok(())
     });
     let (sent, received) = datagrams.stop()?;
-    say(format!("{received} of {sent} datagrams"));
+    progress(format!("{received} of {sent} datagrams"));
     ensure!(received == 0, "{received} of {sent} datagrams passed");
     counted
 }
 
 fn swapped(lab: &Lab) -> Result<()> {
-    let built = Built::new()?;
+    let built = CompiledFunctions::new()?;
     built.load(lab, "drop")?;
     must_drop(lab)?;
-    say("the function does not apply to another domain");
-    everything(lab.workload("blue-web-1")?, lab.workload("blue-web-2")?)?;
+    progress("the function does not apply to another domain");
+    check_connectivity(lab.workload("blue-web-1")?, lab.workload("blue-web-2")?)?;
     built.load(lab, "pass")?;
     let (datagrams, passes) = (datagrams(lab)?, listed(lab)?);
     for _ in 0..SWAPS {
@@ -117,8 +117,8 @@ fn swapped(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn outlives(lab: &Lab) -> Result<()> {
-    let built = Built::new()?;
+fn survives_restart(lab: &Lab) -> Result<()> {
+    let built = CompiledFunctions::new()?;
     built.load(lab, "pass")?;
     let (datagrams, before) = (datagrams(lab)?, listed(lab)?);
     lab.sh(&["kill", HOST])?;
@@ -140,7 +140,7 @@ fn outlives(lab: &Lab) -> Result<()> {
 }
 
 /// The links and the pin folder that Fabric created on the host.
-fn made(lab: &Lab) -> Result<Vec<String>> {
+fn fabric_resources(lab: &Lab) -> Result<Vec<String>> {
     let all = links(&lab.netns(HOST))?;
     let names = all.iter().filter_map(|link| link["ifname"].as_str());
     let mut made: Vec<String> = names
@@ -171,10 +171,10 @@ fn hooks(lab: &Lab) -> Result<BTreeSet<(&'static str, u64)>> {
 }
 
 fn purged(lab: &Lab) -> Result<()> {
-    let built = Built::new()?;
+    let built = CompiledFunctions::new()?;
     built.load(lab, "drop")?;
     lab.sh(&["stop", HOST])?;
-    let (before, hooks) = (made(lab)?, hooks(lab)?);
+    let (before, hooks) = (fabric_resources(lab)?, hooks(lab)?);
     ensure!(
         before.len() > 1 && hooks.len() > 1,
         "too little to purge: {before:?} and {hooks:?}"
@@ -185,8 +185,8 @@ fn purged(lab: &Lab) -> Result<()> {
         .arg("purge")
         .arg("--config")
         .arg(config))?;
-    say(String::from_utf8_lossy(&output.stdout).trim_end().replace('\n', ", "));
-    let after = made(lab)?;
+    progress(String::from_utf8_lossy(&output.stdout).trim_end().replace('\n', ", "));
+    let after = fabric_resources(lab)?;
     ensure!(after.is_empty(), "left after the purge: {after:?}");
     let mut hang = Vec::new();
     for what in ["link", "prog"] {
@@ -204,7 +204,7 @@ fn purged(lab: &Lab) -> Result<()> {
     eventually("workloads reach each other", || {
         ["red", "blue"].iter().try_for_each(|domain| {
             let workload = |number| lab.workload(&format!("{domain}-web-{number}"));
-            everything(workload(1)?, workload(2)?)
+            check_connectivity(workload(1)?, workload(2)?)
         })
     })
 }

@@ -12,14 +12,14 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::flow::{End, retransmitted, tcp};
 use fabric_tests::lab::{Lab, Underlay, Workload};
 use fabric_tests::netns::{command, inside, run};
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, progress, step};
 use fabric_tests::tshark::{Checksums, dissect};
 
 const PORT: u16 = 7200;
 const GROUP4: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0xfab, 1);
 /// A listener's receive timeout.
-const PATIENCE: Duration = Duration::from_millis(500);
+const RECEIVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of connections that bystanders open in each direction.
 const CONNECTIONS: usize = 100;
 
@@ -46,7 +46,7 @@ fn listener(workload: &Workload, v4: bool) -> Result<UdpSocket> {
             Ipv6Addr::UNSPECIFIED.into()
         };
         let socket = UdpSocket::bind((any, PORT))?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         match workload.ipv4 {
             IpAddr::V4(own) if v4 => socket.join_multicast_v4(&GROUP4, &own),
             _ => socket.join_multicast_v6(&GROUP6, nix::net::if_::if_nametoindex("eth0")?),
@@ -67,25 +67,28 @@ fn reaches(lab: &Lab, from: &Workload, to: SocketAddr) -> Result<()> {
     // Check other domains last, so that a leaked datagram has had time to arrive.
     listeners.sort_by_key(|(workload, _)| workload.domain != from.domain);
     let source = if to.is_ipv4() { from.ipv4 } else { from.ipv6 };
-    let mouth = inside(&from.netns, || {
+    let sender = inside(&from.netns, || {
         let socket = UdpSocket::bind((source, 0))?;
         if to.is_ipv4() {
             socket.set_broadcast(true)?;
         }
         Ok(socket)
     })?;
-    let said = format!("from {} to {to}", from.name);
+    let message = format!("from {} to {to}", from.name);
     let mut missing: Vec<&str> = lab.of_domain(&from.domain).map(|w| w.name.as_str()).collect();
     missing.retain(|name| *name != from.name);
     // The inner error is fatal: a violation must not be retried.
-    eventually(&said, || {
-        mouth.send_to(said.as_bytes(), to)?;
-        for (workload, ear) in &listeners {
-            let heard = hears(ear, &said);
-            if heard && workload.domain != from.domain {
-                return Ok(Err(anyhow!("isolation is broken: {} received {said}", workload.name)));
+    eventually(&message, || {
+        sender.send_to(message.as_bytes(), to)?;
+        for (workload, receiver) in &listeners {
+            let received = receives(receiver, &message);
+            if received && workload.domain != from.domain {
+                return Ok(Err(anyhow!(
+                    "isolation is broken: {} received {message}",
+                    workload.name
+                )));
             }
-            if heard {
+            if received {
                 missing.retain(|name| *name != workload.name);
             }
         }
@@ -95,10 +98,10 @@ fn reaches(lab: &Lab, from: &Workload, to: SocketAddr) -> Result<()> {
 }
 
 /// Whether this text arrives before the timeout. Skips other datagrams.
-fn hears(ear: &UdpSocket, said: &str) -> bool {
+fn receives(receiver: &UdpSocket, message: &str) -> bool {
     let mut buffer = [0; 128];
-    while let Ok(length) = ear.recv(&mut buffer) {
-        if buffer[..length] == *said.as_bytes() {
+    while let Ok(length) = receiver.recv(&mut buffer) {
+        if buffer[..length] == *message.as_bytes() {
             return true;
         }
     }
@@ -108,12 +111,12 @@ fn hears(ear: &UdpSocket, said: &str) -> bool {
 fn broadcast(lab: &Lab) -> Result<()> {
     ["red-web-1", "blue-web-2"]
         .iter()
-        .try_for_each(|name| broadcast_of(lab, name))
+        .try_for_each(|name| broadcast_from(lab, name))
 }
 
-fn broadcast_of(lab: &Lab, name: &str) -> Result<()> {
+fn broadcast_from(lab: &Lab, name: &str) -> Result<()> {
     for to in [Ipv4Addr::new(10, 0, 0, 255), Ipv4Addr::BROADCAST] {
-        say(format!("{name} to {to}"));
+        progress(format!("{name} to {to}"));
         reaches(lab, lab.workload(name)?, (to, PORT).into())?;
     }
     Ok(())
@@ -122,16 +125,16 @@ fn broadcast_of(lab: &Lab, name: &str) -> Result<()> {
 fn multicast(lab: &Lab) -> Result<()> {
     ["red-web-3", "blue-db-1"]
         .iter()
-        .try_for_each(|name| groups_of(lab, name))
+        .try_for_each(|name| multicast_from(lab, name))
 }
 
-fn groups_of(lab: &Lab, name: &str) -> Result<()> {
+fn multicast_from(lab: &Lab, name: &str) -> Result<()> {
     let from = lab.workload(name)?;
     let index = inside(&from.netns, || Ok(nix::net::if_::if_nametoindex("eth0")?))?;
     let v6 = std::net::SocketAddrV6::new(GROUP6, PORT, 0, index);
-    say(format!("{name} to {GROUP6}"));
+    progress(format!("{name} to {GROUP6}"));
     reaches(lab, from, v6.into())?;
-    say(format!("{name} to {GROUP4}"));
+    progress(format!("{name} to {GROUP4}"));
     let route = |what| run(Command::new("ip").args(["-n", &from.netns, "route", what, "239.0.0.0/8", "dev", "eth0"]));
     route("add")?;
     let reached = reaches(lab, from, (GROUP4, PORT).into());
@@ -141,7 +144,7 @@ fn groups_of(lab: &Lab, name: &str) -> Result<()> {
 
 /// The kinds of tunnel packet that a host must send, with their tcpdump filters. The inner frame follows 8 bytes of UDP
 /// and 8 of VXLAN, and a probe's type is at offset 3 of the probe header.
-const OWN: [(&str, &str); 5] = [
+const HOST_PACKET_FILTERS: [(&str, &str); 5] = [
     ("path probes", "udp[12:4] = 0xfffffe00 and udp[33] = 1"),
     ("answers to path probes", "udp[12:4] = 0xfffffe00 and udp[33] = 2"),
     ("broadcast", "udp[16:4] = 0xffffffff"),
@@ -151,23 +154,23 @@ const OWN: [(&str, &str); 5] = [
 
 /// Matches all tunnel packets except the self-test's GSO packets, whose checksums are left to the NIC. Those have the
 /// top bit of their acknowledgement number set.
-const FINISHED: &str =
+const CHECKSUMMED_FILTER: &str =
     "udp.port == 4789 and not (vxlan.vni == 16777214 and tcp.dstport == 1 and tcp.ack_raw >= 0x80000000)";
 
 /// Dissects probes, probe replies and flooded copies on the underlay, and the startup self-test on loopback.
 fn dissection(lab: &Lab) -> Result<()> {
-    reads_what_is_wrong(lab)?;
+    check_wireshark_flags_errors(lab)?;
     let own = lab.netns("fab1");
-    let (outside, inside) = (Capture::whole(&own, "eth0")?, Capture::whole(&own, "lo")?);
+    let (outside, inside) = (Capture::start_full(&own, "eth0")?, Capture::start_full(&own, "lo")?);
     // Disable checksum offload, so that the packets are complete as on a real wire.
     let sender = &lab.workload("red-web-1")?.netns;
     let finish = |how| run(command(sender, "ethtool").args(["-K", "eth0", "tx", how]));
     finish("off")?;
     lab.sh(&["kill", "fab1"])?;
     lab.sh(&["start", "fab1"])?;
-    groups_of(lab, "red-web-1")?;
-    broadcast_of(lab, "red-web-1")?;
-    for (what, filter) in OWN {
+    multicast_from(lab, "red-web-1")?;
+    broadcast_from(lab, "red-web-1")?;
+    for (what, filter) in HOST_PACKET_FILTERS {
         eventually(what, || {
             let filter = format!("src host 192.0.2.1 and udp dst port 4789 and {filter}");
             ensure!(!outside.so_far(&filter)?.is_empty(), "none was sent");
@@ -186,8 +189,8 @@ fn dissection(lab: &Lab) -> Result<()> {
     // The kernel omits transport checksums on loopback.
     for (capture, sums) in [(outside, Checksums::All), (inside, Checksums::Ip)] {
         let captured = capture.stop()?;
-        let frames = dissect(&captured, FINISHED, sums)?;
-        say(format!("{} tunnel packets on {}", frames.len(), captured.place));
+        let frames = dissect(&captured, CHECKSUMMED_FILTER, sums)?;
+        progress(format!("{} tunnel packets on {}", frames.len(), captured.place));
         ensure!(!frames.is_empty(), "no tunnel packets on {}", captured.place);
         for frame in frames {
             let tunnel = frame.protocols.contains("udp:vxlan:eth:ethertype");
@@ -198,9 +201,9 @@ fn dissection(lab: &Lab) -> Result<()> {
 }
 
 /// Positive control: Wireshark must flag a tunnel packet with a truncated inner frame.
-fn reads_what_is_wrong(lab: &Lab) -> Result<()> {
+fn check_wireshark_flags_errors(lab: &Lab) -> Result<()> {
     let netns = lab.netns("underlay");
-    let capture = Capture::whole(&netns, "lo")?;
+    let capture = Capture::start_full(&netns, "lo")?;
     let cut = [8, 0, 0, 0, 0, 0, 1, 0, 1, 2, 3];
     inside(&netns, || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -219,7 +222,7 @@ fn reads_what_is_wrong(lab: &Lab) -> Result<()> {
 const BYSTANDERS: [[&str; 2]; 2] = [["red-web-2", "red-web-3"], ["blue-web-1", "blue-db-1"]];
 
 /// Runs `noise` in `red-web-1` while the bystanders open connections, which must have no retransmissions.
-fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Result<()> {
+fn check_bystanders(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Result<()> {
     let noisy = lab.workload("red-web-1")?;
     let mut ways = Vec::new();
     for [a, b] in BYSTANDERS {
@@ -250,7 +253,7 @@ fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Re
     });
     done?;
     let made = made.map_err(|_| anyhow::anyhow!("the noise thread panicked"))??;
-    say(format!(
+    progress(format!(
         "{} connections beside {made} packets of noise",
         ways.len() * CONNECTIONS
     ));
@@ -262,7 +265,7 @@ fn untouched(lab: &Lab, noise: impl Fn(&AtomicBool) -> Result<u64> + Sync) -> Re
 
 fn storm(lab: &Lab) -> Result<()> {
     let before = lab.dropped("fab1", "rate_limit")?;
-    untouched(lab, |stop| {
+    check_bystanders(lab, |stop| {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.set_broadcast(true)?;
         let mut sent = 0;
@@ -279,7 +282,7 @@ fn storm(lab: &Lab) -> Result<()> {
 
 fn scan(lab: &Lab) -> Result<()> {
     let targets = [lab.workload("red-web-2")?.ipv4, lab.workload("red-web-3")?.ipv4];
-    untouched(lab, |stop| {
+    check_bystanders(lab, |stop| {
         let mut sent = 0;
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         for port in (1..=u16::MAX).cycle() {

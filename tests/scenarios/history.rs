@@ -4,10 +4,10 @@ use std::process::{ExitCode, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
+use fabric_tests::inject::single_object;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::one;
+use fabric_tests::scenario::{on_lab, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
@@ -18,10 +18,10 @@ pub(crate) fn main() -> ExitCode {
         3,
         Underlay::Ipv4,
         vec![
-            step("write_with_a_stale_version_is_refused", guarded),
+            step("write_with_a_stale_version_is_refused", version_preconditions),
             step("partition_conflict_is_shown_everywhere_and_resolved_once", conflict),
-            step("history_lists_changes_and_rollback_restores_a_domain", taken_back),
-            step("attached_endpoint_blocks_a_rollback", in_the_way),
+            step("history_lists_changes_and_rollback_restores_a_domain", rollback),
+            step("attached_endpoint_blocks_a_rollback", blocked_rollback),
             step("backup_restores_all_objects_into_a_new_cluster", backup),
         ],
     )
@@ -36,17 +36,17 @@ fn network(name: &str, subnet: &str) -> String {
 }
 
 fn get(lab: &Lab, host: &str, kind: &str, name: &str) -> Result<Value> {
-    one(lab.json(host, &["get", kind, name, "-d", "green"])?)
+    single_object(lab.json(host, &["get", kind, name, "-d", "green"])?)
 }
 
 fn version(object: &Value) -> Result<String> {
     Ok(object["version"].as_str().context("no version")?.to_owned())
 }
 
-fn refused(output: &Output, code: i32, said: &[&str]) -> Result<()> {
+fn refused(output: &Output, code: i32, expected: &[&str]) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "{}: {error}", output.status);
-    for word in said {
+    for word in expected {
         ensure!(error.contains(word), "{word} is not in: {error}");
     }
     Ok(())
@@ -60,7 +60,7 @@ fn apply(lab: &Lab, host: &str, text: &str, arguments: &[&str]) -> Result<Output
     lab.try_ctl(host, &[&["apply", "-f", path], arguments].concat())
 }
 
-fn guarded(lab: &Lab) -> Result<()> {
+fn version_preconditions(lab: &Lab) -> Result<()> {
     lab.must_apply(
         "fab1",
         &format!("{}\n---\n{}", domain("first"), network("lan", "10.1.0.0/24")),
@@ -116,7 +116,7 @@ fn conflict(lab: &Lab) -> Result<()> {
         .as_array()
         .and_then(|all| all.first())
         .context("no conflict")?;
-    say(conflict);
+    progress(conflict);
     ensure!(conflict["kind"] == "Domain" && conflict["versions"].as_array().is_some_and(|all| all.len() == 2));
     ensure!(
         conflict["version"] == version(&get(lab, "fab2", "domain", "green")?)?,
@@ -156,7 +156,7 @@ fn networks(lab: &Lab, host: &str) -> Result<Vec<String>> {
     Ok(names.map(str::to_owned).collect())
 }
 
-fn taken_back(lab: &Lab) -> Result<()> {
+fn rollback(lab: &Lab) -> Result<()> {
     lab.must_apply(
         "fab1",
         &format!("{}\n---\n{}", network("a", "10.1.0.0/24"), network("b", "10.2.0.0/24")),
@@ -170,8 +170,8 @@ fn taken_back(lab: &Lab) -> Result<()> {
     lab.must_apply("fab3", &network("c", "10.4.0.0/24"))?;
     lab.converged(&HOSTS)?;
     let history = lab.json("fab1", &["history", "network", "a", "-d", "green"])?;
-    let told: Vec<_> = history["entries"].as_array().into_iter().flatten().collect();
-    let [deleted, created] = &told[..] else {
+    let entries: Vec<_> = history["entries"].as_array().into_iter().flatten().collect();
+    let [deleted, created] = &entries[..] else {
         anyhow::bail!("{history}")
     };
     ensure!(
@@ -188,7 +188,7 @@ fn taken_back(lab: &Lab) -> Result<()> {
         .args(["diff", "-d", "green", "--at", &moment])
         .output()?;
     let diff = String::from_utf8_lossy(&diff.stdout).into_owned();
-    say(&diff);
+    progress(&diff);
     for line in [
         "-  - 10.2.0.0/24",
         "+  - 10.3.0.0/24",
@@ -197,10 +197,10 @@ fn taken_back(lab: &Lab) -> Result<()> {
     ] {
         ensure!(diff.lines().any(|it| it == line), "{line} is not in the diff");
     }
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     let back = ["rollback", "-d", "green", "--to", &moment];
     lab.ctl("fab3", &[&back[..], &["--dry-run"]].concat())?;
-    ensure!(lab.agreed(&HOSTS)? == before, "a dry run changed something");
+    ensure!(lab.converged_objects(&HOSTS)? == before, "a dry run changed something");
     lab.ctl("fab3", &back)?;
     lab.converged(&HOSTS)?;
     for host in HOSTS {
@@ -219,7 +219,7 @@ fn taken_back(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn in_the_way(lab: &Lab) -> Result<()> {
+fn blocked_rollback(lab: &Lab) -> Result<()> {
     let moment = version(&get(lab, "fab1", "network", "b")?)?;
     let endpoint = "{kind: Endpoint, domain: green, name: late-1, spec: {network: a}}";
     lab.must_apply("fab1", endpoint)?;
@@ -230,14 +230,14 @@ fn in_the_way(lab: &Lab) -> Result<()> {
         ensure!(object["status"]["attachment"]["name"] == "fab2", "{}", object["status"]);
         Ok(())
     })?;
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     let back = ["rollback", "-d", "green", "--to", &moment];
     refused(
         &lab.try_ctl("fab3", &back)?,
         1,
         &["Endpoint green/late-1", "attached on fab2"],
     )?;
-    ensure!(lab.agreed(&HOSTS)? == before, "something changed");
+    ensure!(lab.converged_objects(&HOSTS)? == before, "something changed");
     lab.ctl("fab2", &["endpoint", "detach", "green/late-1"])?;
     eventually("the rollback succeeds on fab3", || lab.ctl("fab3", &back))?;
     lab.converged(&HOSTS)?;
@@ -276,13 +276,13 @@ fn backup(lab: &Lab) -> Result<()> {
         .program("fab1", "fabric-node")
         .args([&["init", "--restore", &file], &place[..]].concat())
         .output()?;
-    let told = String::from_utf8_lossy(&made.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&made.stdout).into_owned();
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    say(&told);
+    progress(&stdout);
     let objects = text.lines().count() - 2;
     ensure!(
-        told.contains(&format!("restored {objects} objects of 3 domains")),
-        "{told}"
+        stdout.contains(&format!("restored {objects} objects of 3 domains")),
+        "{stdout}"
     );
     Ok(())
 }

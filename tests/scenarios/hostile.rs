@@ -9,14 +9,14 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use fabric_tests::capture::Capture;
 use fabric_tests::deadline::eventually;
-use fabric_tests::frame::{self, Station};
+use fabric_tests::frame::{self, Addresses};
+use fabric_tests::inject::{Origin, host, host_side, ipv4, ipv6, must_drop, vni};
 use fabric_tests::lab::{Lab, Underlay, Workload};
 use fabric_tests::scenario::{Step, on_lab, step};
-use fabric_tests::stage::{From, host, host_side, ipv4, ipv6, must_drop, vni};
 use fabric_tests::wire::send_frames;
 
 /// An unassigned MAC address.
-const NOBODY: [u8; 6] = [0x02, 0xba, 0xdb, 0xad, 0xba, 0xd0];
+const UNKNOWN_MAC: [u8; 6] = [0x02, 0xba, 0xdb, 0xad, 0xba, 0xd0];
 /// The UDP port that identifies hostile datagrams in the victim's capture.
 const PORT: u16 = 40666;
 /// The UDP port of valid datagrams.
@@ -32,12 +32,14 @@ fn steps() -> Vec<Step<Lab>> {
     vec![
         step("valid_frames_arrive", control),
         step("spoofed_source_mac_is_dropped", |lab| {
-            from_workload(lab, "source_mac", |s| frame::udp(s.nobody4(), ipv4(s.victim), PORT))
+            from_workload(lab, "source_mac", |s| {
+                frame::udp(s.spoofed_mac_source(), ipv4(s.victim), PORT)
+            })
         }),
         step("spoofed_source_ipv4_is_dropped", |lab| {
             from_workload(lab, "source_address", |s| {
                 frame::udp(
-                    Station {
+                    Addresses {
                         ip: s.third.ipv4,
                         ..ipv4(s.attacker)
                     },
@@ -49,7 +51,7 @@ fn steps() -> Vec<Step<Lab>> {
         step("spoofed_source_ipv6_is_dropped", |lab| {
             from_workload(lab, "source_address", |s| {
                 frame::udp(
-                    Station {
+                    Addresses {
                         ip: s.third.ipv6,
                         ..ipv6(s.attacker)
                     },
@@ -60,7 +62,7 @@ fn steps() -> Vec<Step<Lab>> {
         }),
         step("spoofed_arp_reply_is_dropped", |lab| {
             from_workload(lab, "neighbour_spoof", |s| {
-                let claim = Station {
+                let claim = Addresses {
                     ip: s.third.ipv4,
                     ..ipv4(s.attacker)
                 };
@@ -77,12 +79,12 @@ fn steps() -> Vec<Step<Lab>> {
         }),
         step("rogue_router_advertisement_is_dropped", |lab| {
             from_workload(lab, "rogue_server", |s| {
-                let link_local = Station {
+                let link_local = Addresses {
                     ip: frame::link_local(s.attacker.mac).into(),
                     ..ipv6(s.attacker)
                 };
                 let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-                let to = Station {
+                let to = Addresses {
                     mac: [0x33, 0x33, 0, 0, 0, 1],
                     ip: all_nodes.into(),
                 };
@@ -99,8 +101,8 @@ fn steps() -> Vec<Step<Lab>> {
             from_workload(lab, "unknown_destination", |s| {
                 frame::udp(
                     ipv4(s.attacker),
-                    Station {
-                        mac: NOBODY,
+                    Addresses {
+                        mac: UNKNOWN_MAC,
                         ..ipv4(s.victim)
                     },
                     PORT,
@@ -122,8 +124,8 @@ fn steps() -> Vec<Step<Lab>> {
             })
         }),
         step("vxlan_from_an_unknown_vtep_is_dropped", |lab| {
-            off_the_underlay(lab, "unknown_vtep", |s| {
-                let stranger = Station {
+            from_underlay(lab, "unknown_vtep", |s| {
+                let stranger = Addresses {
                     ip: Ipv4Addr::new(192, 0, 2, 200).into(),
                     ..s.attackers_host
                 };
@@ -131,13 +133,13 @@ fn steps() -> Vec<Step<Lab>> {
             })
         }),
         step("source_mac_from_the_wrong_vtep_is_dropped", |lab| {
-            off_the_underlay(lab, "wrong_vtep", |s| {
+            from_underlay(lab, "wrong_vtep", |s| {
                 frame::vxlan(s.thirds_host, s.victims_host, s.vni, &s.hostile()?)
             })
         }),
         step("source_address_from_the_wrong_vtep_is_dropped", |lab| {
-            off_the_underlay(lab, "wrong_vtep", |s| {
-                let from = Station {
+            from_underlay(lab, "wrong_vtep", |s| {
+                let from = Addresses {
                     ip: s.third.ipv4,
                     ..ipv4(s.attacker)
                 };
@@ -150,12 +152,12 @@ fn steps() -> Vec<Step<Lab>> {
             })
         }),
         step("source_from_another_domain_is_dropped", |lab| {
-            off_the_underlay(lab, "wrong_vtep", |s| {
+            from_underlay(lab, "wrong_vtep", |s| {
                 frame::vxlan(s.attackers_host, s.victims_host, s.other_vni, &s.hostile()?)
             })
         }),
         step("unknown_vni_is_dropped", |lab| {
-            off_the_underlay(lab, "unknown_vni", |s| {
+            from_underlay(lab, "unknown_vni", |s| {
                 let unused = (1..)
                     .find(|n| *n != s.vni && *n != s.other_vni)
                     .context("no number is free")?;
@@ -163,27 +165,27 @@ fn steps() -> Vec<Step<Lab>> {
             })
         }),
         step("vxlan_without_the_i_flag_is_dropped", |lab| {
-            off_the_underlay(lab, "vxlan_flags", |s| {
+            from_underlay(lab, "vxlan_flags", |s| {
                 let payload = [&frame::vxlan_header(0, s.vni)[..], &s.hostile()?].concat();
                 frame::tunnel(s.attackers_host, s.victims_host, &payload)
             })
         }),
         step("reserved_vxlan_bits_are_dropped_only_in_strict_mode", reserved_bits),
         step("truncated_vxlan_header_is_dropped", |lab| {
-            off_the_underlay(lab, "truncated", |s| {
+            from_underlay(lab, "truncated", |s| {
                 frame::tunnel(s.attackers_host, s.victims_host, &[frame::VNI_VALID, 0, 0, 0])
             })
         }),
         step("truncated_inner_ethernet_is_dropped", |lab| truncated_inner(lab, 10)),
         step("truncated_inner_ip_is_dropped", |lab| truncated_inner(lab, 14 + 8)),
         step("tunnelled_frame_for_a_remote_endpoint_is_dropped", |lab| {
-            off_the_underlay(lab, "not_here", |s| {
+            from_underlay(lab, "not_here", |s| {
                 let inner = frame::udp(ipv4(s.attacker), ipv4(s.third), PORT)?;
                 frame::vxlan(s.attackers_host, s.victims_host, s.vni, &inner)
             })
         }),
         step("fragmented_tunnel_packet_is_dropped", |lab| {
-            off_the_underlay(lab, "outer_fragment", |s| {
+            from_underlay(lab, "outer_fragment", |s| {
                 let payload = [&frame::vxlan_header(frame::VNI_VALID, s.vni)[..], &s.hostile()?].concat();
                 frame::first_fragment(s.attackers_host, s.victims_host, &payload)
             })
@@ -192,18 +194,18 @@ fn steps() -> Vec<Step<Lab>> {
 }
 
 /// The workloads, hosts and VNIs that the crafted frames refer to.
-struct Stage<'a> {
+struct Fixture<'a> {
     attacker: &'a Workload,
     victim: &'a Workload,
     third: &'a Workload,
-    attackers_host: Station,
-    victims_host: Station,
-    thirds_host: Station,
+    attackers_host: Addresses,
+    victims_host: Addresses,
+    thirds_host: Addresses,
     vni: u32,
     other_vni: u32,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> Fixture<'a> {
     fn of(lab: &'a Lab) -> Result<Self> {
         Ok(Self {
             attacker: lab.workload("red-web-1")?,
@@ -217,9 +219,9 @@ impl<'a> Stage<'a> {
         })
     }
 
-    fn nobody4(&self) -> Station {
-        Station {
-            mac: NOBODY,
+    fn spoofed_mac_source(&self) -> Addresses {
+        Addresses {
+            mac: UNKNOWN_MAC,
             ..ipv4(self.attacker)
         }
     }
@@ -236,16 +238,16 @@ impl<'a> Stage<'a> {
 
 /// Positive control: valid frames from the same builders and senders arrive.
 fn control(lab: &Lab) -> Result<()> {
-    let stage = Stage::of(lab)?;
+    let stage = Fixture::of(lab)?;
     let capture = Capture::start(&stage.victim.netns, "eth0")?;
     send_frames(&stage.attacker.netns, "eth0", &[stage.good()?])?;
     let tunnelled = frame::vxlan(stage.attackers_host, stage.victims_host, stage.vni, &stage.good()?)?;
     send_frames(&lab.netns("underlay"), "fab2", &[tunnelled])?;
-    seen(capture, GOOD_PORT, 2)
+    wait_for_datagrams(capture, GOOD_PORT, 2)
 }
 
 /// Waits until a capture has `count` datagrams of a port, then ends it.
-fn seen(capture: Capture, port: u16, count: usize) -> Result<()> {
+fn wait_for_datagrams(capture: Capture, port: u16, count: usize) -> Result<()> {
     eventually("the frames arrive", || {
         let seen = capture.so_far(&format!("udp port {port}"))?.len();
         anyhow::ensure!(seen >= count, "{seen} of {count} at {}", capture.place);
@@ -253,20 +255,22 @@ fn seen(capture: Capture, port: u16, count: usize) -> Result<()> {
     })
 }
 
-fn from_workload(lab: &Lab, reason: &str, make: impl FnOnce(&Stage<'_>) -> Result<Vec<u8>>) -> Result<()> {
-    let stage = Stage::of(lab)?;
+fn from_workload(lab: &Lab, reason: &str, make: impl FnOnce(&Fixture<'_>) -> Result<Vec<u8>>) -> Result<()> {
+    let stage = Fixture::of(lab)?;
     let frame = make(&stage)?;
-    unseen(&stage, || must_drop(lab, From::Workload(stage.attacker), frame, reason))
+    check_not_delivered(&stage, || {
+        must_drop(lab, Origin::Workload(stage.attacker), frame, reason)
+    })
 }
 
-fn off_the_underlay(lab: &Lab, reason: &str, make: impl FnOnce(&Stage<'_>) -> Result<Vec<u8>>) -> Result<()> {
-    let stage = Stage::of(lab)?;
+fn from_underlay(lab: &Lab, reason: &str, make: impl FnOnce(&Fixture<'_>) -> Result<Vec<u8>>) -> Result<()> {
+    let stage = Fixture::of(lab)?;
     let frame = make(&stage)?;
-    unseen(&stage, || must_drop(lab, From::Underlay("fab2"), frame, reason))
+    check_not_delivered(&stage, || must_drop(lab, Origin::Underlay("fab2"), frame, reason))
 }
 
 /// Checks that the victim receives none of the frames that `act` sends, but does receive a valid frame sent after them.
-fn unseen(stage: &Stage<'_>, act: impl FnOnce() -> Result<()>) -> Result<()> {
+fn check_not_delivered(stage: &Fixture<'_>, act: impl FnOnce() -> Result<()>) -> Result<()> {
     let capture = Capture::start(&stage.victim.netns, "eth0")?;
     act()?;
     // Once this later frame has arrived, the hostile frames would have too.
@@ -287,7 +291,7 @@ fn unseen(stage: &Stage<'_>, act: impl FnOnce() -> Result<()>) -> Result<()> {
 
 /// Reserved bits are counted and ignored by default. With `strict_vxlan` the packet is dropped.
 fn reserved_bits(lab: &Lab) -> Result<()> {
-    let stage = Stage::of(lab)?;
+    let stage = Fixture::of(lab)?;
     let counted = || -> Result<u64> {
         let status = lab.json("fab2", &["status"])?;
         status["datapath"]["vxlan_reserved"].as_u64().context("vxlan_reserved")
@@ -303,7 +307,7 @@ fn reserved_bits(lab: &Lab) -> Result<()> {
     let before = counted()?;
     let capture = Capture::start(&stage.victim.netns, "eth0")?;
     send_frames(&lab.netns("underlay"), "fab2", &[tunnelled(stage.good()?)?])?;
-    seen(capture, GOOD_PORT, 1)?;
+    wait_for_datagrams(capture, GOOD_PORT, 1)?;
     eventually("it is counted", || {
         anyhow::ensure!(counted()? > before, "{before}");
         Ok(())
@@ -315,8 +319,8 @@ fn reserved_bits(lab: &Lab) -> Result<()> {
     let again = || lab.sh(&["kill", "fab2"]).and_then(|()| lab.sh(&["start", "fab2"]));
     again()?;
     let frame = tunnelled(stage.hostile()?)?;
-    unseen(&stage, || {
-        must_drop(lab, From::Underlay("fab2"), frame, "vxlan_reserved")
+    check_not_delivered(&stage, || {
+        must_drop(lab, Origin::Underlay("fab2"), frame, "vxlan_reserved")
     })?;
     std::fs::write(&path, config)?;
     again()
@@ -325,11 +329,11 @@ fn reserved_bits(lab: &Lab) -> Result<()> {
 fn host_link(lab: &Lab) -> Result<()> {
     let (_, mac) = host_side(lab, lab.workload("red-web-1")?)?;
     from_workload(lab, "host_link", |stage| {
-        let to = Station {
+        let to = Addresses {
             mac,
             ip: frame::link_local(mac).into(),
         };
-        let from = Station {
+        let from = Addresses {
             ip: frame::link_local(stage.attacker.mac).into(),
             ..ipv6(stage.attacker)
         };
@@ -338,7 +342,7 @@ fn host_link(lab: &Lab) -> Result<()> {
 }
 
 fn truncated_inner(lab: &Lab, bytes: usize) -> Result<()> {
-    off_the_underlay(lab, "truncated", |stage| {
+    from_underlay(lab, "truncated", |stage| {
         let inner = stage.hostile()?;
         let inner = inner.get(..bytes).context("short")?;
         frame::vxlan(stage.attackers_host, stage.victims_host, stage.vni, inner)

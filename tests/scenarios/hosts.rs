@@ -116,7 +116,7 @@ fn full_disk(lab: &Lab) -> Result<()> {
 
     fs::remove_file(filler)?;
     eventually("a write afterwards", || write("fab2", "after"))?;
-    let objects = lab.agreed(&["fab2", "fab1"])?;
+    let objects = lab.converged_objects(&["fab2", "fab1"])?;
     ensure!(!objects.to_string().contains(&refused), "a refused write took effect");
     // Without its peer, the node has only its own store.
     lab.sh(&["cut", "fab2"])?;
@@ -229,7 +229,7 @@ fn forwards(lab: &Lab) -> Result<()> {
         sender.send_to(b"x", "10.0.0.255:7000")?;
         Ok(receiver.recv(&mut [0])?)
     })?;
-    flow::everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
+    flow::check_connectivity(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
 }
 
 fn ping(lab: &Lab, from: &str, to: &str) -> Result<()> {

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::capture::Capture;
-use fabric_tests::flow::{End, connects, everything};
+use fabric_tests::flow::{End, check_connectivity, connects};
+use fabric_tests::inject::host_side;
 use fabric_tests::lab::{Lab, Underlay, Workload};
 use fabric_tests::netns::{inside, run};
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::host_side;
+use fabric_tests::scenario::{on_lab, progress, step};
 
 pub(crate) fn main() -> ExitCode {
     on_lab(
@@ -59,11 +59,11 @@ fn shared_address(lab: &Lab) -> Result<()> {
             ensure!(twin.addresses().contains(&address), "{address} is not shared");
             let (here, there) = (NamedServer::start(server, address)?, NamedServer::start(twin, address)?);
             let client = lab.workload(&format!("{}-web-1", server.domain))?;
-            let said = inside(&client.netns, || ask(SocketAddr::new(address, 7000)))?;
+            let reply = inside(&client.netns, || read_server_name(SocketAddr::new(address, 7000)))?;
             drop((here, there));
             ensure!(
-                said == server.name,
-                "{} connected to {address} and {said} answered",
+                reply == server.name,
+                "{} connected to {address} and {reply} answered",
                 client.name
             );
         }
@@ -97,17 +97,17 @@ impl NamedServer {
 impl Drop for NamedServer {
     fn drop(&mut self) {
         // Unblocks the thread if it is still waiting in `accept`.
-        let _ = inside(&self.netns, || ask(self.address));
+        let _ = inside(&self.netns, || read_server_name(self.address));
         self.thread.take().map(std::thread::JoinHandle::join);
     }
 }
 
-fn ask(address: SocketAddr) -> Result<String> {
+fn read_server_name(address: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(10))?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    Ok(said)
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply)?;
+    Ok(reply)
 }
 
 fn captures(lab: &Lab) -> Result<()> {
@@ -117,16 +117,16 @@ fn captures(lab: &Lab) -> Result<()> {
         let (name, _) = host_side(lab, blue)?;
         running.push((blue, Capture::start(&lab.netns(&blue.host), &name)?));
     }
-    say(format!("{} captures; traffic in red and blue", running.len()));
+    progress(format!("{} captures; traffic in red and blue", running.len()));
     for domain in ["red", "blue"] {
         for (a, b) in [(1, 2), (2, 3), (3, 1)] {
             let (from, to) = (format!("{domain}-web-{a}"), format!("{domain}-web-{b}"));
-            everything(lab.workload(&from)?, lab.workload(&to)?)?;
+            check_connectivity(lab.workload(&from)?, lab.workload(&to)?)?;
         }
     }
-    everything(lab.workload("blue-web-2")?, lab.workload("blue-db-1")?)?;
+    check_connectivity(lab.workload("blue-web-2")?, lab.workload("blue-db-1")?)?;
     for red in lab.of_domain("red") {
-        inside(&red.netns, || shout(red))?;
+        inside(&red.netns, || send_flooded_traffic(red))?;
         let db = lab.workload("blue-db-1")?;
         ensure!(
             !connects(&End::of(red, db.ipv4), &End::of(db, db.ipv4))?,
@@ -150,7 +150,7 @@ fn captures(lab: &Lab) -> Result<()> {
 }
 
 /// Sends to broadcast and multicast addresses, and to an unassigned address.
-fn shout(from: &Workload) -> Result<()> {
+fn send_flooded_traffic(from: &Workload) -> Result<()> {
     let socket = UdpSocket::bind((from.ipv4, 0))?;
     socket.set_broadcast(true)?;
     for to in ["10.0.0.255:9", "255.255.255.255:9", "224.0.0.251:5353", "10.0.0.200:9"] {
@@ -167,7 +167,7 @@ fn shout(from: &Workload) -> Result<()> {
 /// the host.
 fn host_stack(lab: &Lab) -> Result<()> {
     let red = lab.workload("red-web-1")?;
-    let host = fabric_tests::stage::host(lab, "fab1")?;
+    let host = fabric_tests::inject::host(lab, "fab1")?;
     let (_, mac) = host_side(lab, red)?;
     let link_local = format!("{}%eth0", fabric_tests::frame::link_local(mac));
     let ip = |arguments: &[&str]| run(Command::new("ip").args(["-n", &red.netns]).args(arguments)).map(drop);

@@ -5,16 +5,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::clients::{Clients, acknowledged, check};
-use fabric_tests::dice::Dice;
-use fabric_tests::flow::everything;
+use fabric_tests::flow::check_connectivity;
 use fabric_tests::lab::{Lab, Underlay};
-use fabric_tests::scenario::{on_lab, say, seed, step, tiered};
+use fabric_tests::rng::Rng;
+use fabric_tests::scenario::{on_lab, progress, seed, step, tiered};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const KILLS: usize = 8;
 const KILLS_LONG: usize = 1_000;
 /// The number of kills between checks.
-const ROUND: usize = 100;
+const KILLS_PER_ROUND: usize = 100;
 const CLIENTS: u64 = 4;
 
 pub(crate) fn main() -> ExitCode {
@@ -28,25 +28,25 @@ pub(crate) fn main() -> ExitCode {
 
 fn kills(lab: &Lab) -> Result<()> {
     let seed = seed()?;
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut left = tiered(KILLS, KILLS_LONG);
     let mut round = 0;
     while left > 0 {
-        let here = left.min(ROUND);
+        let here = left.min(KILLS_PER_ROUND);
         left -= here;
         round += 1;
-        run(lab, here, round, &mut dice).with_context(|| format!("FABRIC_SEED={seed}"))?;
+        run(lab, here, round, &mut rng).with_context(|| format!("FABRIC_SEED={seed}"))?;
     }
     Ok(())
 }
 
 /// Runs one round of kills. When all daemons are killed at once, an acknowledged write can only survive on disk.
-fn run(lab: &Lab, kills: usize, round: usize, dice: &mut Dice) -> Result<()> {
+fn run(lab: &Lab, kills: usize, round: usize, rng: &mut Rng) -> Result<()> {
     let clients = Clients::start(lab, &format!("round-{round}"), CLIENTS)?;
     let mut left = kills;
     while left > 0 {
-        let all = left >= HOSTS.len() && (left == kills || dice.roll(5) == 0);
-        let victims = if all { HOSTS.to_vec() } else { vec![dice.pick(&HOSTS)] };
+        let all = left >= HOSTS.len() && (left == kills || rng.below(5) == 0);
+        let victims = if all { HOSTS.to_vec() } else { vec![rng.pick(&HOSTS)] };
         clients.wait(5)?;
         for host in &victims {
             lab.sh(&["kill", host])?;
@@ -57,7 +57,7 @@ fn run(lab: &Lab, kills: usize, round: usize, dice: &mut Dice) -> Result<()> {
         left -= victims.len();
     }
     let written = clients.stop()?;
-    say(format!("{kills} kills, {} acknowledged writes", acknowledged(&written)));
+    progress(format!("{kills} kills, {} acknowledged writes", acknowledged(&written)));
     ensure!(
         written.iter().all(|client| client.count > 0),
         "a client wrote nothing: {written:?}"
@@ -67,8 +67,8 @@ fn run(lab: &Lab, kills: usize, round: usize, dice: &mut Dice) -> Result<()> {
         let others: Vec<_> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "live")?;
     }
-    everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)?;
-    everything(lab.workload("blue-web-2")?, lab.workload("blue-web-3")?)?;
+    check_connectivity(lab.workload("red-web-1")?, lab.workload("red-web-2")?)?;
+    check_connectivity(lab.workload("blue-web-2")?, lab.workload("blue-web-3")?)?;
     for client in &written {
         lab.ctl("fab1", &["delete", "domain", &client.domain])?;
     }

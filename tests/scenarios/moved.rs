@@ -8,10 +8,10 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::flow::everything;
+use fabric_tests::flow::check_connectivity;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{command, run};
-use fabric_tests::scenario::{on, say, step};
+use fabric_tests::scenario::{on, progress, step};
 use tempfile::TempDir;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
@@ -40,10 +40,10 @@ pub(crate) fn main() -> ExitCode {
         "moved",
         Site::make,
         vec![
-            step("renumbered_hosts_lose_contact_without_etcd", moved),
-            step("renumbered_hosts_rediscover_each_other_through_etcd", found),
+            step("renumbered_hosts_lose_contact_without_etcd", renumber),
+            step("renumbered_hosts_rediscover_each_other_through_etcd", discovery),
             step("etcd_lets_a_host_join_with_a_stale_anchor_address", joins),
-            step("cluster_keeps_working_without_etcd", alone),
+            step("cluster_keeps_working_without_etcd", without_etcd),
         ],
     )
 }
@@ -104,7 +104,7 @@ impl Site {
         lab.converged(&HOSTS)?;
         eventually("workloads reach each other", || {
             for (from, to) in [("red-web-1", "red-web-2"), ("red-web-2", "red-web-3")] {
-                everything(lab.workload(from)?, lab.workload(to)?)?;
+                check_connectivity(lab.workload(from)?, lab.workload(to)?)?;
             }
             Ok(())
         })
@@ -121,7 +121,7 @@ fn addresses(host: &str) -> (String, String) {
     (format!("192.0.2.{number}"), format!("192.0.2.10{number}"))
 }
 
-fn moved(site: &Site) -> Result<()> {
+fn renumber(site: &Site) -> Result<()> {
     let lab = &site.lab;
     site.works("before")?;
     for host in HOSTS {
@@ -140,7 +140,7 @@ fn moved(site: &Site) -> Result<()> {
     for host in HOSTS {
         lab.sh(&["start", host])?;
     }
-    say("each host tries its peers' old addresses");
+    progress("each host tries its peers' old addresses");
     for host in HOSTS {
         let others: Vec<_> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "dead")?;
@@ -148,7 +148,7 @@ fn moved(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn found(site: &Site) -> Result<()> {
+fn discovery(site: &Site) -> Result<()> {
     for host in HOSTS {
         let text = std::fs::read_to_string(site.config(host))?;
         let section = format!("[discovery]\netcd = [\"http://{ETCD}:2379\"]\n");
@@ -188,7 +188,7 @@ fn joins(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn alone(site: &Site) -> Result<()> {
+fn without_etcd(site: &Site) -> Result<()> {
     site.stop_etcd()?;
     for host in HOSTS {
         eventually(format!("{host} reports etcd as unreachable"), || {
@@ -198,7 +198,7 @@ fn alone(site: &Site) -> Result<()> {
         })?;
     }
     site.works("alone")?;
-    say("and after a host was started again without it");
+    progress("and after a host was started again without it");
     site.lab.sh(&["kill", "fab3"])?;
     site.lab.sh(&["start", "fab3"])?;
     site.works("again")

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::flow::{End, tcp};
+use fabric_tests::inject::single_object;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::one;
+use fabric_tests::scenario::{on_lab, progress, step};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 
@@ -40,7 +40,7 @@ fn applied_anywhere(lab: &Lab) -> Result<()> {
     for (number, writer) in HOSTS.into_iter().enumerate() {
         let attacher = *HOSTS.get((number + 1) % 3).context("three hosts")?;
         let (name, last) = (format!("any-{number}"), 60 + u8::try_from(number)?);
-        say(format!("written on {writer}, attached on {attacher}"));
+        progress(format!("written on {writer}, attached on {attacher}"));
         lab.must_apply(writer, &endpoint(&name, &format!(", addresses: [10.0.0.{last}]")))?;
         let netns = Netns::make(lab.netns(&name))?;
         lab.ctl(
@@ -90,14 +90,14 @@ fn allocated(lab: &Lab) -> Result<()> {
             &["endpoint", "attach", &format!("red/{name}"), "--netns", &netns.name],
         )?;
         let addresses = eventually(format!("{name} has two addresses"), || {
-            let object = one(lab.json("fab1", &["get", "endpoint", name, "-d", "red"])?)?;
+            let object = single_object(lab.json("fab1", &["get", "endpoint", name, "-d", "red"])?)?;
             let texts = object["status"]["addresses"].as_array().context("no addresses")?;
             let parsed = texts.iter().filter_map(|a| a.as_str()?.parse().ok());
             let addresses: Vec<std::net::IpAddr> = parsed.collect();
             ensure!(addresses.len() == 2, "{}", object["status"]);
             Ok(addresses)
         })?;
-        say(format!("{name}: {addresses:?}"));
+        progress(format!("{name}: {addresses:?}"));
         made.push((name, host, netns, addresses));
     }
     let [(_, _, here, mine), (_, _, there, theirs)] = &made[..] else {
@@ -121,18 +121,18 @@ fn allocated(lab: &Lab) -> Result<()> {
 }
 
 fn unchanged(lab: &Lab) -> Result<()> {
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     let demo = std::fs::read_to_string(fabric_tests::lab::repository().join("deploy/examples/demo.yaml"))?;
     for host in HOSTS {
         let output = lab.apply(host, &demo)?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         ensure!(
-            said.contains("unchanged") && !said.contains("created") && !said.contains("configured"),
-            "{said}"
+            text.contains("unchanged") && !text.contains("created") && !text.contains("configured"),
+            "{text}"
         );
     }
-    ensure!(lab.agreed(&HOSTS)? == before, "digests changed");
+    ensure!(lab.converged_objects(&HOSTS)? == before, "digests changed");
     Ok(())
 }
 
@@ -178,22 +178,22 @@ const INVALID: &[(&str, &str, &[&str])] = &[
 ];
 
 fn invalid(lab: &Lab) -> Result<()> {
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     for (what, manifest, named) in INVALID {
         let output = lab.apply("fab2", manifest)?;
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        say(format!("{what}: {}", error.trim()));
+        progress(format!("{what}: {}", error.trim()));
         ensure!(output.status.code() == Some(65), "{what}: {}: {error}", output.status);
         for word in *named {
             ensure!(error.contains(word), "{what}: the error does not name {word}: {error}");
         }
-        ensure!(lab.agreed(&HOSTS)? == before, "{what}: something changed");
+        ensure!(lab.converged_objects(&HOSTS)? == before, "{what}: something changed");
     }
     Ok(())
 }
 
 fn dependants(lab: &Lab) -> Result<()> {
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     for arguments in [
         ["delete", "network", "lan", "-d", "red"],
         ["delete", "domain", "red", "-d", "red"],
@@ -212,7 +212,7 @@ fn dependants(lab: &Lab) -> Result<()> {
             );
         }
     }
-    ensure!(lab.agreed(&HOSTS)? == before, "something changed");
+    ensure!(lab.converged_objects(&HOSTS)? == before, "something changed");
     Ok(())
 }
 
@@ -264,7 +264,7 @@ fn https(lab: &Lab) -> Result<()> {
     let file = |name: &str| folder.path().join(name).display().to_string();
     let alice = file("alice.pem");
     lab.ctl("fab1", &["user", "create", "alice", "--out", &alice])?;
-    let address = fabric_tests::stage::host(lab, "fab3")?.ip;
+    let address = fabric_tests::inject::host(lab, "fab3")?.ip;
     let api = format!("https://{address}");
     let asked = |identity: &str, arguments: &[&str]| {
         lab.try_ctl("fab2", &[&["--api", &api, "--identity", identity], arguments].concat())
@@ -277,7 +277,8 @@ fn https(lab: &Lab) -> Result<()> {
     std::fs::write(&manifest, endpoint("far-1", ""))?;
     let applied = asked(&alice, &["apply", "--wait", "-f", &manifest])?;
     ensure!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
-    let author = one(lab.json("fab1", &["get", "endpoint", "far-1", "-d", "red"])?)?["status"]["author"].clone();
+    let author =
+        single_object(lab.json("fab1", &["get", "endpoint", "far-1", "-d", "red"])?)?["status"]["author"].clone();
     ensure!(author == "user:alice@fab3", "the author is {author}");
     lab.ctl("fab1", &["delete", "endpoint", "far-1", "-d", "red"])?;
     // Corrupt one character near the end of the certificate, in its signature.
@@ -290,8 +291,11 @@ fn https(lab: &Lab) -> Result<()> {
     std::fs::write(&forged, format!("{}{other}{}", &text[..place], &text[place + 1..]))?;
     let refused = asked(&forged, &["status"])?;
     ensure!(!refused.status.success(), "a forged certificate was accepted");
-    let nobody = lab.try_ctl("fab2", &["--api", &api, "status"])?;
-    ensure!(!nobody.status.success(), "a caller without a certificate was accepted");
+    let anonymous = lab.try_ctl("fab2", &["--api", &api, "status"])?;
+    ensure!(
+        !anonymous.status.success(),
+        "a caller without a certificate was accepted"
+    );
     Ok(())
 }
 

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::flow::everything;
+use fabric_tests::flow::check_connectivity;
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::run;
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::scenario::{on_lab, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
@@ -46,9 +46,9 @@ fn lost(lab: &Lab, host: &str, name: &str) -> Result<Option<String>> {
 
 fn eventually_lost(lab: &Lab, host: &str, name: &str, what: Option<&str>) -> Result<()> {
     eventually(format!("{host} reports {name} as {what:?}"), || {
-        let said = lost(lab, host, name)?;
-        if said.as_deref() != what {
-            bail!("it reports {said:?}");
+        let reported = lost(lab, host, name)?;
+        if reported.as_deref() != what {
+            bail!("it reports {reported:?}");
         }
         Ok(())
     })
@@ -91,12 +91,12 @@ fn daemon_gone(lab: &Lab) -> Result<()> {
     for host in ["fab1", "fab3"] {
         eventually_lost(lab, host, "fab2", Some("daemon-gone"))?;
         let line = line(lab, host, "fab2")?;
-        say(&line);
+        progress(&line);
         ensure!(line.contains("daemon gone, path up"), "{line}");
         let peer = peer(lab, host, "fab2")?;
         ensure!(peer["state"] == "dead" && peer["path"] == "up", "{peer}");
     }
-    everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)?;
+    check_connectivity(lab.workload("red-web-1")?, lab.workload("red-web-2")?)?;
     lab.sh(&["start", "fab2"])?;
     for host in ["fab1", "fab3"] {
         eventually_lost(lab, host, "fab2", None)?;
@@ -112,7 +112,7 @@ fn host_gone(lab: &Lab) -> Result<()> {
         let worst = &paths[0];
         ensure!(worst["name"] == "fab2" && worst["path"] == "down", "{paths}");
         let line = line(lab, host, "fab2")?;
-        say(&line);
+        progress(&line);
         ensure!(line.contains("host gone"), "{line}");
         let peer = peer(lab, host, "fab2")?;
         ensure!(peer["path"] == "down" && peer["path_mtu"].is_null(), "{peer}");

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use fabric_tests::lab::tested;
+use fabric_tests::lab::tested_binaries;
 use fabric_tests::netns::{Netns, command, inside};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on, step};
@@ -26,7 +26,7 @@ pub(crate) fn main() -> ExitCode {
 
 fn new_host() -> Result<(Netns, Peer)> {
     let host = Netns::host("preflight")?;
-    let node = Peer::new(&host.name, &tested()?, "host-1", "192.0.2.1")?;
+    let node = Peer::new(&host.name, &tested_binaries()?, "host-1", "192.0.2.1")?;
     Ok((host, node))
 }
 
@@ -135,7 +135,7 @@ fn late_route() -> Result<()> {
     node.node(&["init"])?;
     host.ip("address flush dev eth0")?;
     let mut run = command(&host.name, "timeout");
-    run.arg("30").arg(tested()?.join("fabric-node"));
+    run.arg("30").arg(tested_binaries()?.join("fabric-node"));
     run.args(["run", "--listen", "0.0.0.0", "--config"])
         .arg(node.folder().join("config.toml"));
     let by_hand = run.env_remove("NOTIFY_SOCKET").output()?;

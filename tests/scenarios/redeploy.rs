@@ -14,24 +14,24 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
 use fabric_tests::deadline::{eventually, within};
 use fabric_tests::lab::{Lab, Underlay};
-use fabric_tests::places::{Place, Places, Seen};
-use fabric_tests::scenario::{on_lab, say, step};
+use fabric_tests::places::{Event, Place, Places};
+use fabric_tests::scenario::{on_lab, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const COUNT: usize = 200;
 /// The number of fixed probers: one per host, in another network, probing every address.
-const ASKERS: usize = HOSTS.len();
-/// Every `ALSO_ASKS`-th redeployed workload also probes every `ALSO_ASKED`-th address. More would overflow the kernel's
+const PROBERS: usize = HOSTS.len();
+/// Every `PROBER_STRIDE`-th redeployed workload also probes every `TARGET_STRIDE`-th address. More would overflow the kernel's
 /// neighbour table, which holds 1,024 entries for all namespaces together.
-const ALSO_ASKS: usize = 50;
-const ALSO_ASKED: usize = 10;
+const PROBER_STRIDE: usize = 50;
+const TARGET_STRIDE: usize = 10;
 /// The number of concurrent API clients.
 const CLIENTS: usize = 6;
 /// The timeout of an API call.
-const LIMIT: Duration = Duration::from_secs(20);
+const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for all addresses to answer, which includes the expiry of stale neighbour entries.
-const SETTLED: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn main() -> ExitCode {
     on_lab(
@@ -66,7 +66,7 @@ impl Deployment {
     }
 
     fn place(self) -> usize {
-        ASKERS + self.number + if self.generation == 'b' { COUNT } else { 0 }
+        PROBERS + self.number + if self.generation == 'b' { COUNT } else { 0 }
     }
 
     fn mac(self) -> String {
@@ -98,7 +98,7 @@ fn endpoint(name: &str, network: &str, address: Ipv4Addr, mac: &str) -> String {
     )
 }
 
-fn asker(lab: &Lab, number: usize) -> Place {
+fn prober(lab: &Lab, number: usize) -> Place {
     Place {
         netns: lab.netns(&format!("asker-{number}")),
         host: lab.netns(HOSTS[number]),
@@ -113,36 +113,36 @@ fn socket(lab: &Lab, host: &str) -> PathBuf {
 }
 
 fn redeploy(lab: &Lab) -> Result<()> {
-    let askers = (0..ASKERS).map(|number| asker(lab, number));
+    let askers = (0..PROBERS).map(|number| prober(lab, number));
     let deployed = all('a').chain(all('b')).map(|deployment| deployment.to_place(lab));
     let mut places = Places::make(askers.chain(deployed).collect())?;
-    first(lab, &places)?;
-    let (mut before, mut after) = (Ways::new(), Ways::new());
-    for number in 0..ASKERS {
-        let ways = asks(&mut places, number, 0..COUNT)?;
+    deploy_first_generation(lab, &places)?;
+    let (mut before, mut after) = (ProbePairs::new(), ProbePairs::new());
+    for number in 0..PROBERS {
+        let ways = start_probing(&mut places, number, 0..COUNT)?;
         before.extend(&ways);
         after.extend(ways);
     }
     for (generation, ways) in [('a', &mut before), ('b', &mut after)] {
-        for it in all(generation).step_by(ALSO_ASKS) {
-            let others = (0..COUNT).step_by(ALSO_ASKED).filter(|number| *number != it.number);
-            ways.extend(asks(&mut places, it.place(), others)?);
+        for it in all(generation).step_by(PROBER_STRIDE) {
+            let others = (0..COUNT).step_by(TARGET_STRIDE).filter(|number| *number != it.number);
+            ways.extend(start_probing(&mut places, it.place(), others)?);
         }
     }
-    settled(&places, 'a', &before)?;
-    say(format!("{COUNT} addresses answer"));
-    turn(lab)?;
-    say("redeployed");
-    settled(&places, 'b', &after)?;
-    nothing_goes_astray(&places, &after)?;
-    said_alike(lab)
+    wait_for_replies(&places, 'a', &before)?;
+    progress(format!("{COUNT} addresses answer"));
+    redeploy_all(lab)?;
+    progress("redeployed");
+    wait_for_replies(&places, 'b', &after)?;
+    check_no_misdelivery(&places, &after)?;
+    check_owners(lab)
 }
 
 /// Pairs of a prober's index and the index of an address that it probes.
-type Ways = BTreeSet<(u32, usize)>;
+type ProbePairs = BTreeSet<(u32, usize)>;
 
 /// Makes a workload probe these addresses continuously.
-fn asks(places: &mut Places, by: usize, numbers: impl Iterator<Item = usize>) -> Result<Ways> {
+fn start_probing(places: &mut Places, by: usize, numbers: impl Iterator<Item = usize>) -> Result<ProbePairs> {
     let numbers: Vec<usize> = numbers.collect();
     let to = numbers.iter().map(|number| {
         Deployment {
@@ -151,18 +151,18 @@ fn asks(places: &mut Places, by: usize, numbers: impl Iterator<Item = usize>) ->
         }
         .address()
     });
-    places.asks(by, &to.collect::<Vec<_>>())?;
+    places.start_prober(by, &to.collect::<Vec<_>>())?;
     let by = u32::try_from(by)?;
     Ok(numbers.into_iter().map(|number| (by, number)).collect())
 }
 
 /// Creates the domain, the fixed probers and the first generation.
-fn first(lab: &Lab, places: &Places) -> Result<()> {
+fn deploy_first_generation(lab: &Lab, places: &Places) -> Result<()> {
     let head = "{kind: Domain, name: mass, spec: {defaultPolicy: allow}}\n---\n\
                 {kind: Network, domain: mass, name: lan, spec: {subnets: [10.50.0.0/16]}}\n---\n\
                 {kind: Network, domain: mass, name: askers, spec: {subnets: [10.51.0.0/16]}}\n---\n\
                 {kind: Router, domain: mass, name: core, spec: {networks: [lan, askers]}}\n";
-    let askers = places.all.iter().take(ASKERS);
+    let askers = places.all.iter().take(PROBERS);
     let mut manifests: Vec<String> = askers
         .map(|place| {
             let name = place.interface.clone();
@@ -173,9 +173,9 @@ fn first(lab: &Lab, places: &Places) -> Result<()> {
     lab.must_apply("fab1", &format!("{head}---\n{}", manifests.join("---\n")))?;
     for (number, host) in HOSTS.iter().enumerate() {
         let name = format!("asker-{number}");
-        api::attach(&socket(lab, host), &format!("mass/{name}"), &name, LIMIT)?;
+        api::attach(&socket(lab, host), &format!("mass/{name}"), &name, API_TIMEOUT)?;
     }
-    by_clients(|number| {
+    for_each_concurrently(|number| {
         attach(
             lab,
             Deployment {
@@ -187,7 +187,7 @@ fn first(lab: &Lab, places: &Places) -> Result<()> {
 }
 
 /// Calls `each` for every address index, from several threads.
-fn by_clients(each: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
+fn for_each_concurrently(each: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);
     let work = || -> Result<()> {
         loop {
@@ -209,29 +209,29 @@ fn by_clients(each: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
 fn attach(lab: &Lab, it: Deployment) -> Result<()> {
     eventually(format!("{} is attached on {}", it.name(), it.host()), || {
         let endpoint = format!("mass/{}", it.name());
-        api::attach(&socket(lab, it.host()), &endpoint, &it.name(), LIMIT)
+        api::attach(&socket(lab, it.host()), &endpoint, &it.name(), API_TIMEOUT)
     })
 }
 
 /// Redeploys each address: detaches and deletes the old endpoint, then creates and attaches the new one, through
 /// various hosts.
-fn turn(lab: &Lab) -> Result<()> {
-    by_clients(|number| {
+fn redeploy_all(lab: &Lab) -> Result<()> {
+    for_each_concurrently(|number| {
         let [old, new] = ['a', 'b'].map(|generation| Deployment { number, generation });
         let by = |offset: usize| socket(lab, HOSTS[(number / HOSTS.len() + offset) % HOSTS.len()]);
         let name = old.name();
-        api::detach(&socket(lab, old.host()), &format!("mass/{name}"), LIMIT)?;
-        api::delete_endpoint(&by(0), "mass", &name, LIMIT)?;
+        api::detach(&socket(lab, old.host()), &format!("mass/{name}"), API_TIMEOUT)?;
+        api::delete_endpoint(&by(0), "mass", &name, API_TIMEOUT)?;
         // Retry until this host has learned that the address is free.
         eventually(format!("{} is written", new.name()), || {
-            api::apply(&by(1), &new.manifest(), LIMIT)
+            api::apply(&by(1), &new.manifest(), API_TIMEOUT)
         })?;
         attach(lab, new)
     })
 }
 
 /// The replies expected in an epoch: one for each probed address, from this generation's workload.
-fn answers(moment: u64, generation: char, ways: &Ways) -> Result<BTreeSet<Seen>> {
+fn expected_replies(moment: u64, generation: char, ways: &ProbePairs) -> Result<BTreeSet<Event>> {
     let answer = |(by, number): &(u32, usize)| {
         let it = Deployment {
             number: *number,
@@ -239,7 +239,7 @@ fn answers(moment: u64, generation: char, ways: &Ways) -> Result<BTreeSet<Seen>>
         };
         let (by, address) = (*by, it.address());
         let place = u32::try_from(it.place())?;
-        Ok(Seen::Answered {
+        Ok(Event::Answered {
             moment,
             by,
             address,
@@ -249,7 +249,7 @@ fn answers(moment: u64, generation: char, ways: &Ways) -> Result<BTreeSet<Seen>>
     ways.iter().map(answer).collect()
 }
 
-fn all_came(left: &BTreeSet<Seen>) -> Result<()> {
+fn check_none_missing(left: &BTreeSet<Event>) -> Result<()> {
     ensure!(
         left.is_empty(),
         "{} replies are missing, such as {:?}",
@@ -260,35 +260,35 @@ fn all_came(left: &BTreeSet<Seen>) -> Result<()> {
 }
 
 /// Waits until every prober has a reply for each of its addresses from this generation's workload.
-fn settled(places: &Places, generation: char, ways: &Ways) -> Result<()> {
-    let mut left = answers(places.next(), generation, ways)?;
-    within(SETTLED, "every address answers from the right workload", || {
-        for seen in places.seen() {
+fn wait_for_replies(places: &Places, generation: char, ways: &ProbePairs) -> Result<()> {
+    let mut left = expected_replies(places.next_epoch(), generation, ways)?;
+    within(SETTLE_TIMEOUT, "every address answers from the right workload", || {
+        for seen in places.take_events() {
             left.remove(&seen);
         }
-        all_came(&left)
+        check_none_missing(&left)
     })
 }
 
 /// Checks that the new workloads answer all further probes, and that the old ones receive none.
-fn nothing_goes_astray(places: &Places, ways: &Ways) -> Result<()> {
-    let moment = places.next();
-    let wanted = answers(moment, 'b', ways)?;
+fn check_no_misdelivery(places: &Places, ways: &ProbePairs) -> Result<()> {
+    let moment = places.next_epoch();
+    let wanted = expected_replies(moment, 'b', ways)?;
     let former: BTreeSet<u32> = all('a').filter_map(|it| u32::try_from(it.place()).ok()).collect();
     for round in 0..3 {
         let mut left = wanted.clone();
-        within(SETTLED, format!("round {round}"), || {
-            for seen in places.seen() {
+        within(SETTLE_TIMEOUT, format!("round {round}"), || {
+            for seen in places.take_events() {
                 let astray = match &seen {
-                    Seen::Asked { moment: at, place } => *at >= moment && former.contains(place),
-                    Seen::Answered { moment: at, place, .. } => *at >= moment && former.contains(place),
+                    Event::Asked { moment: at, place } => *at >= moment && former.contains(place),
+                    Event::Answered { moment: at, place, .. } => *at >= moment && former.contains(place),
                 };
                 if astray {
                     return Ok(Err(anyhow::anyhow!("an old workload still gets traffic: {seen:?}")));
                 }
                 left.remove(&seen);
             }
-            all_came(&left)?;
+            check_none_missing(&left)?;
             Ok(Ok(()))
         })??;
     }
@@ -296,13 +296,13 @@ fn nothing_goes_astray(places: &Places, ways: &Ways) -> Result<()> {
 }
 
 /// Checks that all hosts have converged, report the same single owner for each address, and have programmed the domain.
-fn said_alike(lab: &Lab) -> Result<()> {
+fn check_owners(lab: &Lab) -> Result<()> {
     lab.converged(&HOSTS)?;
     let mut wanted: BTreeMap<String, (String, String)> = all('b')
         .map(|it| (it.address().to_string(), (it.name(), it.host().to_owned())))
         .collect();
     for (number, host) in HOSTS.iter().enumerate() {
-        let place = asker(lab, number);
+        let place = prober(lab, number);
         wanted.insert(place.address.to_string(), (place.interface, (*host).to_owned()));
     }
     for host in HOSTS {

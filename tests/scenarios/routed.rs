@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::flow::{End, connects, everything};
+use fabric_tests::flow::{End, check_connectivity, connects};
 use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::netns::{command, run};
 use fabric_tests::scenario::{on_lab, step};
@@ -24,8 +24,8 @@ pub(crate) fn main() -> ExitCode {
 fn flows(lab: &Lab) -> Result<()> {
     for domain in ["red", "blue"] {
         let (a, b) = (format!("{domain}-web-1"), format!("{domain}-web-2"));
-        everything(lab.workload(&a)?, lab.workload(&b)?)?;
-        everything(lab.workload(&b)?, lab.workload(&a)?)?;
+        check_connectivity(lab.workload(&a)?, lab.workload(&b)?)?;
+        check_connectivity(lab.workload(&b)?, lab.workload(&a)?)?;
     }
     Ok(())
 }

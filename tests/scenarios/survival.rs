@@ -7,12 +7,12 @@ use std::sync::Mutex;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::fault::{builds, to_another_build};
+use fabric_tests::fault::{builds, simulate_other_build};
 use fabric_tests::flow::{End, retransmitted};
 use fabric_tests::lab::{Lab, Underlay};
-use fabric_tests::load::{ANSWERS_PORT, FIRST_PORT, FLOWS, Load, TCP_PORT};
+use fabric_tests::load::{FIRST_PORT, FLOWS, Load, STREAM_PORT, TCP_PORT};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on, say, step};
+use fabric_tests::scenario::{on, progress, step};
 
 const HOSTS: [&str; 2] = ["fab1", "fab2"];
 const CLIENT: &str = "10.40.0.11";
@@ -21,26 +21,26 @@ const SERVER: &str = "10.40.0.12";
 pub(crate) fn main() -> ExitCode {
     on(
         "survival",
-        Stage::make,
+        Fixture::make,
         vec![
             step("ten_thousand_flows_survive_killed_daemons", killed),
             step("ten_thousand_flows_survive_stopped_daemons", stopped),
-            step("ten_thousand_flows_survive_an_upgrade_with_new_map_layouts", replaced),
+            step("ten_thousand_flows_survive_an_upgrade_with_new_map_layouts", upgraded),
         ],
     )
 }
 
 /// The traffic, its two workloads and their lab. The fields are in drop order.
-struct Stage {
+struct Fixture {
     load: Load,
     workloads: [Netns; 2],
     lab: Lab,
     /// Retransmitted segments: the undisturbed maximum per check, and the total at the last check.
-    again: Mutex<(u64, u64)>,
+    retransmissions: Mutex<(u64, u64)>,
 }
 
 fn manifest() -> String {
-    let udp = format!("{{action: allow, protocol: udp, ports: [\"{FIRST_PORT}-{ANSWERS_PORT}\"]}}");
+    let udp = format!("{{action: allow, protocol: udp, ports: [\"{FIRST_PORT}-{STREAM_PORT}\"]}}");
     let rules = format!("[{udp}, {{action: allow, protocol: tcp, ports: [{TCP_PORT}]}}]");
     let endpoint = |name: &str, address: &str| {
         format!("---\n{{kind: Endpoint, domain: load, name: {name}, spec: {{network: lan, addresses: [{address}]}}}}\n")
@@ -55,7 +55,7 @@ fn manifest() -> String {
     )
 }
 
-impl Stage {
+impl Fixture {
     fn make() -> Result<Self> {
         let lab = Lab::up("survival", 2, Underlay::Ipv4)?;
         lab.must_apply("fab1", &manifest())?;
@@ -77,15 +77,15 @@ impl Stage {
             load,
             workloads,
             lab,
-            again: Mutex::default(),
+            retransmissions: Mutex::default(),
         };
         stage.baseline()?;
-        HOSTS.iter().try_for_each(|host| stage.has_all(host))?;
+        HOSTS.iter().try_for_each(|host| stage.wait_for_conntrack(host))?;
         Ok(stage)
     }
 
     /// Waits until the host has a conntrack entry for every flow. Its count is updated every ten seconds.
-    fn has_all(&self, host: &str) -> Result<()> {
+    fn wait_for_conntrack(&self, host: &str) -> Result<()> {
         eventually(format!("{host} has all connections"), || {
             let status = self.lab.json(host, &["status"])?;
             let count = &status["datapath"]["connections"];
@@ -96,7 +96,7 @@ impl Stage {
         })
     }
 
-    fn sent_again(&self) -> Result<u64> {
+    fn total_retransmitted(&self) -> Result<u64> {
         self.workloads
             .iter()
             .try_fold(0, |sum, netns| Ok(sum + retransmitted(&netns.name)?))
@@ -105,22 +105,28 @@ impl Stage {
     fn baseline(&self) -> Result<()> {
         let mut most = 0;
         for _ in 0..3 {
-            let before = self.sent_again()?;
-            self.load.goes_on("undisturbed")?;
-            most = most.max(self.sent_again()? - before);
+            let before = self.total_retransmitted()?;
+            self.load.wait_for_progress("undisturbed")?;
+            most = most.max(self.total_retransmitted()? - before);
         }
-        say(format!("{FLOWS} flows; undisturbed {most} segments are sent again"));
-        let mut again = self.again.lock().map_err(|_| anyhow::anyhow!("a step panicked"))?;
-        *again = (most, self.sent_again()?);
+        progress(format!("{FLOWS} flows; undisturbed {most} segments are sent again"));
+        let mut again = self
+            .retransmissions
+            .lock()
+            .map_err(|_| anyhow::anyhow!("a step panicked"))?;
+        *again = (most, self.total_retransmitted()?);
         Ok(())
     }
 
     /// Checks that every flow makes progress, and that retransmissions since the last check are within the baseline.
-    fn goes_on(&self, what: &str) -> Result<()> {
-        self.load.goes_on(what)?;
-        let mut again = self.again.lock().map_err(|_| anyhow::anyhow!("a step panicked"))?;
+    fn check_traffic(&self, what: &str) -> Result<()> {
+        self.load.wait_for_progress(what)?;
+        let mut again = self
+            .retransmissions
+            .lock()
+            .map_err(|_| anyhow::anyhow!("a step panicked"))?;
         let (most, before) = *again;
-        let count = self.sent_again()?;
+        let count = self.total_retransmitted()?;
         *again = (most, count);
         let since = count - before;
         ensure!(since <= most, "{what}: {since} segments retransmitted, baseline {most}");
@@ -128,37 +134,37 @@ impl Stage {
     }
 
     /// Ends each daemon with a `lab.sh` command (`kill` or `stop`), and checks that traffic continues.
-    fn end(&self, how: [&str; 2]) -> Result<()> {
+    fn end_daemons(&self, how: [&str; 2]) -> Result<()> {
         for (how, host) in how.iter().zip(HOSTS) {
             self.lab.sh(&[how, host])?;
         }
-        self.goes_on(&format!("{how:?}"))
+        self.check_traffic(&format!("{how:?}"))
     }
 
     fn start(&self) -> Result<()> {
         for host in HOSTS {
             self.lab.sh(&["start", host])?;
         }
-        self.goes_on("started")
+        self.check_traffic("started")
     }
 }
 
-fn killed(stage: &Stage) -> Result<()> {
-    stage.end(["kill", "kill"])?;
+fn killed(stage: &Fixture) -> Result<()> {
+    stage.end_daemons(["kill", "kill"])?;
     stage.start()
 }
 
-fn stopped(stage: &Stage) -> Result<()> {
-    stage.end(["stop", "stop"])?;
+fn stopped(stage: &Fixture) -> Result<()> {
+    stage.end_daemons(["stop", "stop"])?;
     stage.start()
 }
 
-fn replaced(stage: &Stage) -> Result<()> {
+fn upgraded(stage: &Fixture) -> Result<()> {
     let own = builds(&stage.lab, HOSTS[0])?;
     ensure!(own.len() == 1, "expected the pins of exactly one build: {own:?}");
-    stage.end(["kill", "stop"])?;
+    stage.end_daemons(["kill", "stop"])?;
     for host in HOSTS {
-        to_another_build(&stage.lab, host)?;
+        simulate_other_build(&stage.lab, host)?;
         let left = builds(&stage.lab, host)?;
         ensure!(!left.contains(&own[0]), "{own:?} is among {left:?}");
     }
@@ -170,5 +176,5 @@ fn replaced(stage: &Stage) -> Result<()> {
             Ok(())
         })?;
     }
-    stage.goes_on("after the upgrade")
+    stage.check_traffic("after the upgrade")
 }

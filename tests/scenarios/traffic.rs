@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
-use fabric_tests::flow::{End, everything, retransmitted, tcp, udp};
+use fabric_tests::flow::{End, check_connectivity, retransmitted, tcp, udp};
 use fabric_tests::guest::{Guest, Setup};
+use fabric_tests::inject::single_object;
 use fabric_tests::lab::{Lab, Underlay, parse_mac};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, say, step};
-use fabric_tests::stage::one;
+use fabric_tests::scenario::{on_lab, progress, step};
 
 /// The MTU of the demo's networks: the underlay's 1500 minus 70 bytes of tunnel overhead.
 const MTU: usize = 1430;
@@ -36,15 +36,15 @@ fn across_hosts(lab: &Lab) -> Result<()> {
     for domain in ["red", "blue"] {
         for (a, b) in [(1, 2), (2, 3), (3, 1)] {
             let (from, to) = (format!("{domain}-web-{a}"), format!("{domain}-web-{b}"));
-            say(format!("{from} -> {to}"));
-            everything(lab.workload(&from)?, lab.workload(&to)?)?;
+            progress(format!("{from} -> {to}"));
+            check_connectivity(lab.workload(&from)?, lab.workload(&to)?)?;
         }
     }
     Ok(())
 }
 
 fn on_one_host(lab: &Lab) -> Result<()> {
-    everything(lab.workload("blue-web-1")?, lab.workload("blue-db-1")?)
+    check_connectivity(lab.workload("blue-web-1")?, lab.workload("blue-db-1")?)
 }
 
 /// Covers sizes up to the MTU, and larger ones that the workload's kernel fragments.
@@ -90,7 +90,7 @@ fn tap(lab: &Lab) -> Result<()> {
         "fab2",
         "{kind: Endpoint, domain: red, name: vm-1, spec: {network: lan, addresses: [10.0.0.51, \"fd00::51\"]}}",
     )?;
-    let endpoint = one(lab.json("fab1", &["get", "endpoint", "vm-1", "-d", "red"])?)?;
+    let endpoint = single_object(lab.json("fab1", &["get", "endpoint", "vm-1", "-d", "red"])?)?;
     let mac = parse_mac(
         endpoint["spec"]["mac"]
             .as_str()
@@ -115,7 +115,7 @@ fn tap(lab: &Lab) -> Result<()> {
                 },
                 lab.workload(other)?,
             );
-            say(format!("machine <-> {} over {address}", other.name));
+            progress(format!("machine <-> {} over {address}", other.name));
             tcp(&machine, &End::of(other, address), 4 << 20)?;
             tcp(&End::of(other, address), &machine, 4 << 20)?;
             udp(&machine, &End::of(other, address), &[1, 1200])?;
@@ -123,7 +123,7 @@ fn tap(lab: &Lab) -> Result<()> {
     }
     let sent = guest.large_sent.load(Ordering::Relaxed);
     let received = guest.large_received.load(Ordering::Relaxed);
-    say(format!("{sent} segments beyond the MTU sent, {received} received"));
+    progress(format!("{sent} segments beyond the MTU sent, {received} received"));
     ensure!(sent > 0, "the guest sent no GSO packet");
     lab.ctl("fab1", &["endpoint", "detach", "red/vm-1"])?;
     lab.ctl("fab1", &["delete", "endpoint", "vm-1", "-d", "red"])

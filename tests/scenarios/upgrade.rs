@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::flow::everything;
+use fabric_tests::flow::check_connectivity;
 use fabric_tests::lab::Lab;
 use fabric_tests::numbered::Numbered;
 use fabric_tests::sandbox::contains;
@@ -40,7 +40,7 @@ pub(crate) fn main() -> ExitCode {
 
 fn rolling(lab: &Lab) -> Result<()> {
     lab.limit_version("fab3", 2)?;
-    let before = lab.agreed(&HOSTS)?;
+    let before = lab.converged_objects(&HOSTS)?;
     let web = |number: u8| lab.workload(&format!("red-web-{number}"));
     let streams = [(1, 2), (2, 3), (3, 1)].map(|(from, to)| Numbered::start(web(from)?, web(to)?));
     for host in HOSTS {
@@ -81,7 +81,7 @@ fn finished(lab: &Lab) -> Result<()> {
         let object = lab.json("fab2", &["get", kind, name, "-d", "red"])?;
         ensure!(object["spec"]["description"] == "Büro", "{object}");
     }
-    everything(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
+    check_connectivity(lab.workload("red-web-1")?, lab.workload("red-web-2")?)
 }
 
 fn newest(lab: &Lab) -> Result<()> {

@@ -12,7 +12,7 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::flow;
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on, say, step};
+use fabric_tests::scenario::{on, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 4] = ["fab1", "fab2", "fab3", "fab4"];
@@ -22,14 +22,20 @@ pub(crate) fn main() -> ExitCode {
         "upkeep",
         || Lab::before_upgrade("upkeep", 4),
         vec![
-            step("hosts_are_upgraded_one_by_one", upgraded),
+            step("hosts_are_upgraded_one_by_one", rolling_upgrade),
             step("hosts_with_different_wire_versions_interoperate", mixed),
-            step("upgrade_finishes_once_all_hosts_support_the_new_version", agreed),
-            step("downgraded_host_is_excluded_but_keeps_forwarding", back),
+            step(
+                "upgrade_finishes_once_all_hosts_support_the_new_version",
+                finish_upgrade,
+            ),
+            step("downgraded_host_is_excluded_but_keeps_forwarding", downgrade),
             step("anchors_are_changed_one_at_a_time", anchors),
             step("ca_rotation_causes_no_interruption", ca),
             step("host_leaves_and_moved_endpoints_keep_their_addresses", leave),
-            step("address_claim_survives_removal_of_a_witnessing_anchor", outlive),
+            step(
+                "address_claim_survives_removal_of_a_witnessing_anchor",
+                claim_survives_anchor_removal,
+            ),
         ],
     )
 }
@@ -38,10 +44,10 @@ fn config(lab: &Lab, host: &str) -> PathBuf {
     lab.host_folder(host).join("config.toml")
 }
 
-fn refused(output: &Output, said: &[&str]) -> Result<()> {
+fn refused(output: &Output, expected: &[&str]) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "{}: {error}", output.status);
-    for word in said {
+    for word in expected {
         ensure!(error.contains(word), "{word} is not in: {error}");
     }
     Ok(())
@@ -54,16 +60,16 @@ fn works(lab: &Lab, host: &str, description: &str) -> Result<()> {
         &format!("{{kind: Domain, name: green, spec: {{description: {description}}}}}"),
     )?;
     lab.converged(&HOSTS)?;
-    reach(lab)
+    check_connectivity(lab)
 }
 
-fn reach(lab: &Lab) -> Result<()> {
+fn check_connectivity(lab: &Lab) -> Result<()> {
     let all: Vec<_> = lab.of_domain("red").collect();
     let (first, rest) = all.split_first().context("no workload")?;
-    rest.iter().try_for_each(|other| flow::everything(first, other))
+    rest.iter().try_for_each(|other| flow::check_connectivity(first, other))
 }
 
-fn upgrade(lab: &Lab, host: &str) -> Result<Value> {
+fn upgrade_state(lab: &Lab, host: &str) -> Result<Value> {
     lab.json(host, &["cluster", "upgrade"])
 }
 
@@ -75,7 +81,7 @@ fn obstacle(state: &Value, name: &str) -> Result<Option<String>> {
 
 /// Retries a command that needs a quorum on fab1, until it succeeds or `is_so` holds. Another anchor may have a stale
 /// view, and a change can commit even though a late reply made the command fail.
-fn decide(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Result<()> {
+fn retry_quorum_command(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Result<()> {
     eventually(arguments.join(" "), || {
         let output = lab.try_ctl("fab1", arguments)?;
         let error = String::from_utf8_lossy(&output.stderr);
@@ -85,10 +91,10 @@ fn decide(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Re
 }
 
 /// Upgrades every host except `fab2`.
-fn upgraded(lab: &Lab) -> Result<()> {
+fn rolling_upgrade(lab: &Lab) -> Result<()> {
     for host in ["fab1", "fab3", "fab4"] {
         lab.upgrade(host)?;
-        reach(lab)?;
+        check_connectivity(lab)?;
         let others: Vec<&str> = HOSTS.into_iter().filter(|other| *other != host).collect();
         lab.wait_peer(&others, host, "live")?;
         works(lab, host, &format!("{host}-is-newer"))?;
@@ -99,7 +105,7 @@ fn upgraded(lab: &Lab) -> Result<()> {
 fn mixed(lab: &Lab) -> Result<()> {
     lab.limit_version("fab2", 1)?;
     let state = eventually("fab2 speaks only version 1", || {
-        let state = upgrade(lab, "fab1")?;
+        let state = upgrade_state(lab, "fab1")?;
         ensure!(obstacle(&state, "fab2")?.as_deref() == Some("speaks 1"), "{state}");
         Ok(state)
     })?;
@@ -112,15 +118,15 @@ fn mixed(lab: &Lab) -> Result<()> {
     works(lab, "fab4", "newer")
 }
 
-fn agreed(lab: &Lab) -> Result<()> {
+fn finish_upgrade(lab: &Lab) -> Result<()> {
     lab.upgrade("fab2")?;
     lab.limit_version("fab2", 2)?;
-    decide(lab, &["cluster", "upgrade", "--finish"], || {
-        Ok(upgrade(lab, "fab1")?["agreed"] == 2)
+    retry_quorum_command(lab, &["cluster", "upgrade", "--finish"], || {
+        Ok(upgrade_state(lab, "fab1")?["agreed"] == 2)
     })?;
     for host in HOSTS {
         eventually(format!("{host} sees the new cluster version"), || {
-            let state = upgrade(lab, host)?;
+            let state = upgrade_state(lab, host)?;
             ensure!(state["agreed"] == 2, "{state}");
             Ok(())
         })?;
@@ -128,7 +134,7 @@ fn agreed(lab: &Lab) -> Result<()> {
     works(lab, "fab2", "agreed")
 }
 
-fn back(lab: &Lab) -> Result<()> {
+fn downgrade(lab: &Lab) -> Result<()> {
     lab.limit_version("fab2", 1)?;
     eventually("fab2 raises wire-version-too-old", || {
         let status = lab.json("fab2", &["status"])?.to_string();
@@ -136,8 +142,8 @@ fn back(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     lab.wait_peer(&["fab1", "fab3"], "fab2", "dead")?;
-    say("its workloads are forwarded");
-    reach(lab)?;
+    progress("its workloads are forwarded");
+    check_connectivity(lab)?;
     lab.limit_version("fab2", 2)?;
     lab.wait_peer(&["fab1", "fab3"], "fab2", "live")?;
     works(lab, "fab2", "back")
@@ -156,8 +162,8 @@ fn anchors(lab: &Lab) -> Result<()> {
     };
     let is_anchor = |name: &str| -> Result<bool> { Ok(names("fab1")?.iter().any(|it| it == name)) };
     ensure!(names("fab1")? == ["fab1", "fab2", "fab3"], "{:?}", names("fab1")?);
-    decide(lab, &["anchor", "add", "fab4"], || is_anchor("fab4"))?;
-    decide(lab, &["anchor", "remove", "fab2"], || is_anchor("fab2").map(|is| !is))?;
+    retry_quorum_command(lab, &["anchor", "add", "fab4"], || is_anchor("fab4"))?;
+    retry_quorum_command(lab, &["anchor", "remove", "fab2"], || is_anchor("fab2").map(|is| !is))?;
     for host in HOSTS {
         eventually(format!("{host} knows the anchors"), || {
             ensure!(names(host)? == ["fab1", "fab3", "fab4"], "{:?}", names(host)?);
@@ -165,8 +171,8 @@ fn anchors(lab: &Lab) -> Result<()> {
         })?;
     }
     refused(&lab.try_ctl("fab2", &["anchor", "add", "fab2"])?, &["anchor"])?;
-    decide(lab, &["anchor", "add", "fab2"], || is_anchor("fab2"))?;
-    decide(lab, &["anchor", "remove", "fab4"], || is_anchor("fab4").map(|is| !is))?;
+    retry_quorum_command(lab, &["anchor", "add", "fab2"], || is_anchor("fab2"))?;
+    retry_quorum_command(lab, &["anchor", "remove", "fab4"], || is_anchor("fab4").map(|is| !is))?;
     eventually("the original anchors are restored", || {
         ensure!(names("fab4")? == ["fab1", "fab2", "fab3"], "{:?}", names("fab4")?);
         Ok(())
@@ -185,7 +191,7 @@ fn ca(lab: &Lab) -> Result<()> {
     };
     let (before, _) = roots("fab1")?;
     ensure!(before.len() == 1, "{before:?}");
-    decide(lab, &["ca", "rotate"], || Ok(roots("fab1")?.0.len() == 2))?;
+    retry_quorum_command(lab, &["ca", "rotate"], || Ok(roots("fab1")?.0.len() == 2))?;
     eventually("all nodes have certificates from the new root", || {
         let (all, pending) = roots("fab1")?;
         ensure!(
@@ -195,7 +201,7 @@ fn ca(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     works(lab, "fab3", "two-roots")?;
-    decide(lab, &["ca", "rotate", "--finish"], || Ok(roots("fab1")?.0.len() == 1))?;
+    retry_quorum_command(lab, &["ca", "rotate", "--finish"], || Ok(roots("fab1")?.0.len() == 1))?;
     for host in HOSTS {
         eventually(format!("{host} trusts only the new root"), || {
             let (all, _) = roots(host)?;
@@ -212,14 +218,14 @@ fn ca(lab: &Lab) -> Result<()> {
 
 /// Only two of three anchors witness an address claim. The third returns and witnesses it too, then one of the two is
 /// removed.
-fn outlive(lab: &Lab) -> Result<()> {
+fn claim_survives_anchor_removal(lab: &Lab) -> Result<()> {
     lab.sh(&["stop", "fab3"])?;
     lab.must_apply(
         "fab1",
         "{kind: Endpoint, domain: red, name: early, spec: {network: lan}}",
     )?;
-    let home = Netns::make(lab.netns("early"))?;
-    lab.ctl("fab2", &["endpoint", "attach", "red/early", "--netns", &home.name])?;
+    let origin = Netns::make(lab.netns("early"))?;
+    lab.ctl("fab2", &["endpoint", "attach", "red/early", "--netns", &origin.name])?;
     let addresses = || -> Result<Value> {
         let early = lab.json("fab2", &["get", "endpoint", "early", "-d", "red"])?;
         Ok(early.pointer("/status/addresses").context("no addresses")?.clone())
@@ -249,12 +255,12 @@ fn leave(lab: &Lab) -> Result<()> {
         "fab1",
         "{kind: Endpoint, domain: red, name: mover, spec: {network: lan}}",
     )?;
-    let (home, away) = (Netns::make(lab.netns("mover"))?, Netns::make(lab.netns("away"))?);
+    let (origin, away) = (Netns::make(lab.netns("mover"))?, Netns::make(lab.netns("away"))?);
     let addresses = || -> Result<Value> {
         let mover = lab.json("fab1", &["get", "endpoint", "mover", "-d", "red"])?;
         Ok(mover.pointer("/status/addresses").context("no addresses")?.clone())
     };
-    lab.ctl("fab4", &["endpoint", "attach", "red/mover", "--netns", &home.name])?;
+    lab.ctl("fab4", &["endpoint", "attach", "red/mover", "--netns", &origin.name])?;
     lab.ctl("fab3", &["endpoint", "attach", "red/mover", "--netns", &away.name])?;
     let before = addresses()?;
     let path = config(lab, "fab4");

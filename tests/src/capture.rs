@@ -31,15 +31,15 @@ pub struct Captured {
 impl Capture {
     /// Starts capturing the first 256 bytes of each frame. Returns once tcpdump is listening.
     pub fn start(netns: &str, interface: &str) -> Result<Self> {
-        Self::of_length(netns, interface, "256")
+        Self::with_snaplen(netns, interface, "256")
     }
 
     /// Like [`Capture::start`], but captures entire frames.
-    pub fn whole(netns: &str, interface: &str) -> Result<Self> {
-        Self::of_length(netns, interface, "262144")
+    pub fn start_full(netns: &str, interface: &str) -> Result<Self> {
+        Self::with_snaplen(netns, interface, "262144")
     }
 
-    fn of_length(netns: &str, interface: &str, bytes: &str) -> Result<Self> {
+    fn with_snaplen(netns: &str, interface: &str, bytes: &str) -> Result<Self> {
         let file = NamedTempFile::new()?;
         let mut command = command(netns, "tcpdump");
         command

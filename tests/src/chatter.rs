@@ -11,16 +11,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+pub use crate::compat::chatter::*;
 use crate::netns::inside;
 
 /// The listening port. Senders use other ports, so that conntrack never takes a datagram for a reply.
 const PORT: u16 = 7100;
 /// The interval between a sender's rounds.
-const ROUND: Duration = Duration::from_millis(25);
+const SEND_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A workload that sends and receives.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Talker {
+pub struct Participant {
     pub domain: String,
     /// The endpoint's name.
     pub name: String,
@@ -29,7 +30,7 @@ pub struct Talker {
 
 /// A sender, a receiver and an address family.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Way {
+pub struct TrafficPath {
     /// The receiver, such as `red/web-1`.
     pub by: String,
     /// The sender.
@@ -40,8 +41,8 @@ pub struct Way {
 
 /// A received datagram.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Heard {
-    pub way: Way,
+pub struct Received {
+    pub way: TrafficPath,
     /// The epoch in which it was sent.
     pub moment: u64,
 }
@@ -56,13 +57,13 @@ pub struct Chatter {
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
-    moment: AtomicU64,
-    heard: Mutex<BTreeSet<Heard>>,
+    epoch: AtomicU64,
+    received: Mutex<BTreeSet<Received>>,
 }
 
 impl Chatter {
     /// Makes every workload send to all the addresses, whichever workload owns them.
-    pub fn start(talkers: &[Talker], addresses: &[IpAddr]) -> Result<Self> {
+    pub fn start(talkers: &[Participant], addresses: &[IpAddr]) -> Result<Self> {
         let shared: Arc<Shared> = Arc::default();
         let mut chatter = Self {
             shared: shared.clone(),
@@ -71,29 +72,29 @@ impl Chatter {
         let to: Vec<SocketAddr> = addresses.iter().map(|ip| (mapped(*ip), PORT).into()).collect();
         for talker in talkers {
             let bind = |port| inside(&talker.netns, || Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))?));
-            let (ear, mouth) = (bind(PORT)?, bind(0)?);
-            ear.set_read_timeout(Some(ROUND))?;
+            let (receiver, sender) = (bind(PORT)?, bind(0)?);
+            receiver.set_read_timeout(Some(SEND_INTERVAL))?;
             let (by, listener) = (format!("{}/{}", talker.domain, talker.name), shared.clone());
-            let (from, speaker, to) = (by.clone(), shared.clone(), to.clone());
+            let (from, talk_shared, to) = (by.clone(), shared.clone(), to.clone());
             chatter
                 .threads
-                .push(thread::spawn(move || listen(&ear, &by, &listener)));
+                .push(thread::spawn(move || receive_loop(&receiver, &by, &listener)));
             chatter
                 .threads
-                .push(thread::spawn(move || talk(&mouth, &from, &to, &speaker)));
+                .push(thread::spawn(move || send_loop(&sender, &from, &to, &talk_shared)));
         }
         Ok(chatter)
     }
 
     /// Starts the next epoch and returns its number. Later datagrams carry it.
-    pub fn next(&self) -> u64 {
-        self.shared.moment.fetch_add(1, Ordering::SeqCst) + 1
+    pub fn next_epoch(&self) -> u64 {
+        self.shared.epoch.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// Takes the datagrams received since the last call.
     #[must_use]
-    pub fn heard(&self) -> BTreeSet<Heard> {
-        std::mem::take(&mut *self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn take_received(&self) -> BTreeSet<Received> {
+        std::mem::take(&mut *self.shared.received.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Stops the senders, and waits until the receivers have drained their sockets.
@@ -120,31 +121,31 @@ fn mapped(ip: IpAddr) -> Ipv6Addr {
     }
 }
 
-fn talk(mouth: &UdpSocket, from: &str, to: &[SocketAddr], shared: &Shared) {
+fn send_loop(sender: &UdpSocket, from: &str, to: &[SocketAddr], shared: &Shared) {
     while !shared.stop.load(Ordering::SeqCst) {
         for address in to {
-            let text = format!("{from} {}", shared.moment.load(Ordering::SeqCst));
+            let text = format!("{from} {}", shared.epoch.load(Ordering::SeqCst));
             // Sending fails while the workload is detached.
-            let _ = mouth.send_to(text.as_bytes(), address);
+            let _ = sender.send_to(text.as_bytes(), address);
         }
-        thread::sleep(ROUND);
+        thread::sleep(SEND_INTERVAL);
     }
 }
 
 /// Records datagrams until the traffic is stopped and the socket is drained.
-fn listen(ear: &UdpSocket, by: &str, shared: &Shared) {
+fn receive_loop(receiver: &UdpSocket, by: &str, shared: &Shared) {
     let mut buffer = [0; 256];
     loop {
         let over = shared.stop.load(Ordering::SeqCst);
-        let (length, source) = match ear.recv_from(&mut buffer) {
+        let (length, source) = match receiver.recv_from(&mut buffer) {
             Ok(datagram) => datagram,
             Err(_) if over => return,
             Err(_) => continue,
         };
         let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
         let (from, moment) = text.split_once(' ').unwrap_or((&text, "0"));
-        let heard = Heard {
-            way: Way {
+        let received = Received {
+            way: TrafficPath {
                 by: by.to_owned(),
                 from: from.to_owned(),
                 ipv4: source.ip().to_canonical().is_ipv4(),
@@ -152,9 +153,9 @@ fn listen(ear: &UdpSocket, by: &str, shared: &Shared) {
             moment: moment.parse().unwrap_or_default(),
         };
         shared
-            .heard
+            .received
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(heard);
+            .insert(received);
     }
 }

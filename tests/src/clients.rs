@@ -10,27 +10,28 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::api;
+pub use crate::compat::clients::*;
 use crate::deadline::eventually;
-use crate::dice::Dice;
 use crate::lab::Lab;
+use crate::rng::Rng;
 
 /// The request timeout. It must exceed any pause of a daemon: a resumed daemon would execute an abandoned request after
 /// the client's later ones.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between a client's writes.
-const PACE: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Running clients. They stop on drop.
 #[derive(Debug)]
 pub struct Clients {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<Written>>,
+    threads: Vec<JoinHandle<WriteRecord>>,
 }
 
 /// One client's record. Each write carries the next sequence number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteRecord {
     /// The name of the client's Domain object, whose description holds the sequence number.
     pub domain: String,
     /// The last number that was acknowledged.
@@ -54,7 +55,7 @@ impl Clients {
         let threads = (1..=clients).map(|number| {
             let (stop, count) = (stop.clone(), count.clone());
             let (sockets, domain) = (sockets.clone(), format!("{name}-{number}"));
-            thread::spawn(move || write_on(&sockets, domain, number, &stop, &count))
+            thread::spawn(move || write_loop(&sockets, domain, number, &stop, &count))
         });
         Ok(Self {
             threads: threads.collect(),
@@ -74,7 +75,7 @@ impl Clients {
     }
 
     /// Stops the clients and returns their records.
-    pub fn stop(mut self) -> Result<Vec<Written>> {
+    pub fn stop(mut self) -> Result<Vec<WriteRecord>> {
         self.stop.store(true, Ordering::SeqCst);
         let threads = std::mem::take(&mut self.threads);
         let written = threads.into_iter().map(JoinHandle::join);
@@ -90,31 +91,31 @@ impl Drop for Clients {
     }
 }
 
-fn write_on(sockets: &[PathBuf], domain: String, seed: u64, stop: &AtomicBool, count: &AtomicU64) -> Written {
-    let mut dice = Dice::new(seed);
-    let mut written = Written {
+fn write_loop(sockets: &[PathBuf], domain: String, seed: u64, stop: &AtomicBool, count: &AtomicU64) -> WriteRecord {
+    let mut rng = Rng::new(seed);
+    let mut written = WriteRecord {
         domain,
-        ..Written::default()
+        ..WriteRecord::default()
     };
     while !stop.load(Ordering::SeqCst) {
         written.sent += 1;
-        if apply(&dice.pick(sockets), &written.domain, written.sent).is_ok() {
+        if apply(&rng.pick(sockets), &written.domain, written.sent).is_ok() {
             written.acknowledged = written.sent;
             written.count += 1;
             count.fetch_add(1, Ordering::SeqCst);
         }
-        thread::sleep(PACE);
+        thread::sleep(WRITE_INTERVAL);
     }
     written
 }
 
 fn apply(socket: &Path, domain: &str, number: u64) -> Result<()> {
     let manifest = format!("{{kind: Domain, name: {domain}, spec: {{description: \"{number}\"}}}}");
-    api::apply(socket, &manifest, LIMIT)
+    api::apply(socket, &manifest, TIMEOUT)
 }
 
 /// Waits for convergence, then checks that every host has each client's last acknowledged write or a later one.
-pub fn check(lab: &Lab, written: &[Written]) -> Result<()> {
+pub fn check(lab: &Lab, written: &[WriteRecord]) -> Result<()> {
     let hosts: Vec<&str> = lab.hosts.iter().map(String::as_str).collect();
     lab.converged(&hosts)?;
     for host in hosts {
@@ -138,6 +139,6 @@ pub fn check(lab: &Lab, written: &[Written]) -> Result<()> {
 
 /// The total number of acknowledged writes.
 #[must_use]
-pub fn acknowledged(written: &[Written]) -> u64 {
+pub fn acknowledged(written: &[WriteRecord]) -> u64 {
     written.iter().map(|client| client.count).sum()
 }

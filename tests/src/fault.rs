@@ -9,16 +9,17 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+pub use crate::compat::fault::*;
+use crate::inject::links;
 use crate::lab::Lab;
 use crate::netns::run;
-use crate::stage::links;
 
 /// The name prefix of the pin folder that holds one build's tables.
-const TABLES: char = 'v';
+const TABLES_PREFIX: char = 'v';
 /// The pin folder of a previous build's maps that await migration.
 const FORMER: &str = "former";
 /// The connection state maps, whose layout may change between builds.
-const CONNECTIONS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
+const CONNECTION_MAPS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "ESTABLISHED", "FRAGMENTS"];
 
 /// The kernel's clock tick, the unit of process start times.
 const TICK: Duration = Duration::from_millis(10);
@@ -44,7 +45,7 @@ fn process(lab: &Lab, host: &str) -> Result<(Pid, u64)> {
 }
 
 /// The start time of a host's daemon, since boot.
-pub fn began(lab: &Lab, host: &str) -> Result<Duration> {
+pub fn start_time(lab: &Lab, host: &str) -> Result<Duration> {
     let (_, ticks) = process(lab, host)?;
     Ok(TICK * u32::try_from(ticks)?)
 }
@@ -68,7 +69,7 @@ pub fn builds(lab: &Lab, host: &str) -> Result<Vec<String>> {
     let mut names = std::fs::read_dir(pins(lab, host)?)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<Result<Vec<_>>>()?;
-    names.retain(|name| name.starts_with(TABLES) || name == FORMER);
+    names.retain(|name| name.starts_with(TABLES_PREFIX) || name == FORMER);
     names.sort();
     Ok(names)
 }
@@ -84,22 +85,25 @@ pub fn pin(lab: &Lab, host: &str, table: &str) -> Result<PathBuf> {
 /// Makes a stopped host's pins look like those of a build with other map layouts: moves the tables to another version's
 /// folder, and sets the connection maps aside as if their size had changed. The next daemon must ignore those tables,
 /// and migrate the connection maps.
-pub fn to_another_build(lab: &Lab, host: &str) -> Result<()> {
+pub fn simulate_other_build(lab: &Lab, host: &str) -> Result<()> {
     let pins = pins(lab, host)?;
     for name in builds(lab, host)? {
-        ensure!(name.starts_with(TABLES), "{host} has not finished its previous upgrade");
-        rename(pins.join(name), pins.join(format!("{TABLES}0")))?;
+        ensure!(
+            name.starts_with(TABLES_PREFIX),
+            "{host} has not finished its previous upgrade"
+        );
+        rename(pins.join(name), pins.join(format!("{TABLES_PREFIX}0")))?;
     }
     let former = pins.join(FORMER);
     std::fs::create_dir(&former)?;
-    for map in CONNECTIONS {
+    for map in CONNECTION_MAPS {
         rename(pins.join("state").join(map), former.join(map))?;
     }
     Ok(())
 }
 
 /// Removes a host's pins, and every link except loopback and its uplink.
-pub fn strip(lab: &Lab, host: &str) -> Result<()> {
+pub fn wipe_kernel_state(lab: &Lab, host: &str) -> Result<()> {
     let pins = lab.host_folder(host).join("bpf/fabric");
     std::fs::remove_dir_all(&pins).with_context(|| pins.display().to_string())?;
     for link in links(&lab.netns(host))? {

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+pub use crate::compat::flow::*;
 use crate::lab::Workload;
 use crate::netns::inside;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One end of a flow: a namespace and an address in it.
 #[derive(Debug, Clone)]
@@ -42,7 +43,7 @@ pub fn tcp(from: &End, to: &End, bytes: usize) -> Result<()> {
         let received = inside(&from.netns, || send_and_read(address, &sent));
         if received.is_err() {
             // Lets the server's accept return.
-            let _ = inside(&to.netns, || Ok(TcpStream::connect_timeout(&address, PATIENCE)?));
+            let _ = inside(&to.netns, || Ok(TcpStream::connect_timeout(&address, TIMEOUT)?));
         }
         let server = server.join().map_err(|_| anyhow::anyhow!("the server panicked"))?;
         ensure!(
@@ -55,8 +56,8 @@ pub fn tcp(from: &End, to: &End, bytes: usize) -> Result<()> {
 
 fn echo_once(listener: &TcpListener, bytes: usize) -> Result<()> {
     let (mut stream, _) = listener.accept()?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     let mut all = vec![0; bytes];
     stream.read_exact(&mut all).context("server")?;
     stream.write_all(&all)?;
@@ -64,9 +65,9 @@ fn echo_once(listener: &TcpListener, bytes: usize) -> Result<()> {
 }
 
 fn send_and_read(address: SocketAddr, sent: &[u8]) -> Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).context("connect")?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).context("connect")?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(sent).context("send")?;
     stream.shutdown(Shutdown::Write)?;
     let mut all = Vec::new();
@@ -79,7 +80,7 @@ pub fn udp(from: &End, to: &End, sizes: &[usize]) -> Result<()> {
     let bound = |end: &End| {
         inside(&end.netns, || {
             let socket = UdpSocket::bind((end.address, 0))?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
             Ok(socket)
         })
     };
@@ -118,7 +119,7 @@ pub fn connects(from: &End, to: &End) -> Result<bool> {
 }
 
 /// Checks TCP and UDP between two workloads, over IPv4 and IPv6.
-pub fn everything(from: &Workload, to: &Workload) -> Result<()> {
+pub fn check_connectivity(from: &Workload, to: &Workload) -> Result<()> {
     for any in [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)] {
         let (a, b) = (End::of(from, any), End::of(to, any));
         tcp(&a, &b, 1 << 20).with_context(|| format!("{} -> {}", from.name, to.name))?;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+pub use crate::compat::frame::*;
 use anyhow::Result;
 use etherparse::{
     ArpEthIpv4Packet, ArpOperation, EtherType, Ethernet2Header, IpFragOffset, IpHeaders, IpNumber, Ipv4Extensions,
@@ -10,30 +11,30 @@ use etherparse::{
 
 pub const BROADCAST: [u8; 6] = [0xff; 6];
 /// UDP port of VXLAN (RFC 7348 section 8).
-const VXLAN: u16 = 4789;
-const HOPS: u8 = 64;
+const VXLAN_PORT: u16 = 4789;
+const HOP_LIMIT: u8 = 64;
 
 /// The MAC and IP address of a frame's source or destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Station {
+pub struct Addresses {
     pub mac: [u8; 6],
     pub ip: IpAddr,
 }
 
 /// A UDP datagram. Both addresses must be of the same family.
-pub fn udp(from: Station, to: Station, port: u16) -> Result<Vec<u8>> {
+pub fn udp(from: Addresses, to: Addresses, port: u16) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     let ethernet = PacketBuilder::ethernet2(from.mac, to.mac);
     let ip = match (from.ip, to.ip) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), HOPS),
-        (from, to) => ethernet.ipv6(v6(from).octets(), v6(to).octets(), HOPS),
+        (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), HOP_LIMIT),
+        (from, to) => ethernet.ipv6(v6(from).octets(), v6(to).octets(), HOP_LIMIT),
     };
     ip.udp(port, port).write(&mut frame, b"fabric test")?;
     Ok(frame)
 }
 
 /// A minimal DHCP server reply (RFC 2131 section 4.1).
-pub fn dhcp_offer(from: Station, to: Station) -> Result<Vec<u8>> {
+pub fn dhcp_offer(from: Addresses, to: Addresses) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     let (IpAddr::V4(source), IpAddr::V4(destination)) = (from.ip, to.ip) else {
         anyhow::bail!("DHCP needs IPv4 addresses")
@@ -42,14 +43,14 @@ pub fn dhcp_offer(from: Station, to: Station) -> Result<Vec<u8>> {
     let mut message = vec![2, 1, 6, 0];
     message.resize(240, 0);
     PacketBuilder::ethernet2(from.mac, to.mac)
-        .ipv4(source.octets(), destination.octets(), HOPS)
+        .ipv4(source.octets(), destination.octets(), HOP_LIMIT)
         .udp(67, 68)
         .write(&mut frame, &message)?;
     Ok(frame)
 }
 
 /// An ARP reply to `to` that maps `sender.ip` to `sender.mac`. `from` is the frame's source MAC address.
-pub fn arp_reply(from: [u8; 6], sender: Station, to: Station) -> Result<Vec<u8>> {
+pub fn arp_reply(from: [u8; 6], sender: Addresses, to: Addresses) -> Result<Vec<u8>> {
     let (IpAddr::V4(sender_ip), IpAddr::V4(target_ip)) = (sender.ip, to.ip) else {
         anyhow::bail!("ARP needs IPv4 addresses")
     };
@@ -68,20 +69,20 @@ pub fn arp_reply(from: [u8; 6], sender: Station, to: Station) -> Result<Vec<u8>>
 }
 
 /// A neighbour advertisement (RFC 4861 section 4.4) that maps `target` to the MAC address of `from`.
-pub fn neighbour_advertisement(from: Station, to: Station, target: Ipv6Addr) -> Result<Vec<u8>> {
+pub fn neighbour_advertisement(from: Addresses, to: Addresses, target: Ipv6Addr) -> Result<Vec<u8>> {
     // Flags: solicited, override. Option 2: target link-layer address.
     let body = [&target.octets()[..], &[2, 1], &from.mac].concat();
     icmpv6(from, to, 136, [0x60, 0, 0, 0], &body)
 }
 
 /// A router advertisement (RFC 4861 section 4.2).
-pub fn router_advertisement(from: Station, to: Station) -> Result<Vec<u8>> {
+pub fn router_advertisement(from: Addresses, to: Addresses) -> Result<Vec<u8>> {
     // Hop limit 64, lifetime 1800 s, then reachable time and retransmission timer unspecified.
     icmpv6(from, to, 134, [64, 0, 0x07, 0x08], &[0; 8])
 }
 
 /// An ICMPv6 message of neighbour discovery, whose hop limit must be 255.
-fn icmpv6(from: Station, to: Station, kind: u8, word: [u8; 4], body: &[u8]) -> Result<Vec<u8>> {
+fn icmpv6(from: Addresses, to: Addresses, kind: u8, word: [u8; 4], body: &[u8]) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     PacketBuilder::ethernet2(from.mac, to.mac)
         .ipv6(v6(from.ip).octets(), v6(to.ip).octets(), 255)
@@ -116,30 +117,30 @@ pub fn vxlan_header(flags: u8, vni: u32) -> [u8; 8] {
 pub const VNI_VALID: u8 = 0x08;
 
 /// `inner` tunnelled in `vni`.
-pub fn vxlan(from: Station, to: Station, vni: u32, inner: &[u8]) -> Result<Vec<u8>> {
+pub fn vxlan(from: Addresses, to: Addresses, vni: u32, inner: &[u8]) -> Result<Vec<u8>> {
     tunnel(from, to, &[&vxlan_header(VNI_VALID, vni), inner].concat())
 }
 
 /// A UDP datagram to the port of VXLAN with any payload.
-pub fn tunnel(from: Station, to: Station, payload: &[u8]) -> Result<Vec<u8>> {
+pub fn tunnel(from: Addresses, to: Addresses, payload: &[u8]) -> Result<Vec<u8>> {
     let mut frame = Vec::new();
     let ethernet = PacketBuilder::ethernet2(from.mac, to.mac);
     let ip = match (from.ip, to.ip) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), HOPS),
-        (from, to) => ethernet.ipv6(v6(from).octets(), v6(to).octets(), HOPS),
+        (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), HOP_LIMIT),
+        (from, to) => ethernet.ipv6(v6(from).octets(), v6(to).octets(), HOP_LIMIT),
     };
-    ip.udp(50000, VXLAN).write(&mut frame, payload)?;
+    ip.udp(50000, VXLAN_PORT).write(&mut frame, payload)?;
     Ok(frame)
 }
 
 /// The first fragment of a tunnel packet over IPv4.
-pub fn first_fragment(from: Station, to: Station, payload: &[u8]) -> Result<Vec<u8>> {
+pub fn first_fragment(from: Addresses, to: Addresses, payload: &[u8]) -> Result<Vec<u8>> {
     let (IpAddr::V4(source), IpAddr::V4(destination)) = (from.ip, to.ip) else {
         anyhow::bail!("IPv4 only")
     };
     let udp = [
         &50000u16.to_be_bytes()[..],
-        &VXLAN.to_be_bytes(),
+        &VXLAN_PORT.to_be_bytes(),
         &2000u16.to_be_bytes(),
         &[0, 0],
         payload,
@@ -147,7 +148,7 @@ pub fn first_fragment(from: Station, to: Station, payload: &[u8]) -> Result<Vec<
     .concat();
     let mut header = Ipv4Header::new(
         u16::try_from(udp.len())?,
-        HOPS,
+        HOP_LIMIT,
         IpNumber::UDP,
         source.octets(),
         destination.octets(),

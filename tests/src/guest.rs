@@ -14,7 +14,7 @@ use crate::lab::mac_text;
 use crate::netns::{Netns, inside, run};
 
 /// The virtio header (`struct virtio_net_hdr`), an Ethernet header and the largest GSO packet.
-const LARGEST: usize = 10 + 14 + 65536;
+const FRAME_MAX: usize = 10 + 14 + 65536;
 
 /// A running guest.
 #[derive(Debug)]
@@ -68,13 +68,13 @@ impl Guest {
             .concat())?;
         }
         let (large_sent, large_received) = (Arc::default(), Arc::default());
-        carry(
+        forward(
             Arc::clone(&within),
             Arc::clone(&outside),
             Arc::clone(&large_sent),
             setup.mtu,
         );
-        carry(outside, within, Arc::clone(&large_received), setup.mtu);
+        forward(outside, within, Arc::clone(&large_received), setup.mtu);
         Ok(Self {
             netns,
             large_sent,
@@ -93,9 +93,9 @@ fn tap(name: &str) -> Result<SyncDevice> {
 }
 
 /// Spawns a thread that forwards frames until its source tap disappears, and counts those above the MTU.
-fn carry(from: Arc<SyncDevice>, to: Arc<SyncDevice>, large: Arc<AtomicU64>, mtu: usize) {
+fn forward(from: Arc<SyncDevice>, to: Arc<SyncDevice>, large: Arc<AtomicU64>, mtu: usize) {
     thread::spawn(move || {
-        let mut buffer = vec![0; LARGEST];
+        let mut buffer = vec![0; FRAME_MAX];
         while let Ok(count) = from.recv(&mut buffer) {
             if count > 10 + 14 + mtu {
                 large.fetch_add(1, Ordering::Relaxed);

@@ -8,12 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
+pub use crate::compat::lab::*;
 use crate::deadline::{eventually, within};
 use crate::netns::run;
 
 /// The timeout for digests to converge. Objects converge in seconds, but collecting a tombstone needs every host's
 /// confirmation, in rounds of ten seconds.
-const AGREEMENT: Duration = Duration::from_secs(90);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The environment variable that names the folder of a lab's binaries.
 pub const BINARIES: &str = "FABRIC_BIN";
@@ -98,7 +99,7 @@ impl Lab {
         lab.must_apply("fab1", include_str!("../../deploy/examples/demo.yaml"))?;
         lab.sh(&["attach", "fab1", "red/web-1"])?;
         lab.sh(&["attach", "fab2", "red/web-2"])?;
-        lab.listed()
+        lab.with_inventory()
     }
 
     /// A cluster at version 1, on the previous release if its binaries are available.
@@ -115,13 +116,16 @@ impl Lab {
         };
         let mut up = lab.script();
         up.args(["up", "--hosts", &hosts.to_string()]).args(flags);
-        up.env(BINARIES, binaries.map_or_else(tested, |folder| Ok(folder.to_owned()))?);
+        up.env(
+            BINARIES,
+            binaries.map_or_else(tested_binaries, |folder| Ok(folder.to_owned()))?,
+        );
         let status = up.status()?;
         ensure!(status.success(), "lab.sh up: {status}");
-        lab.listed()
+        lab.with_inventory()
     }
 
-    fn listed(mut self) -> Result<Self> {
+    fn with_inventory(mut self) -> Result<Self> {
         let list = run(self.script().args(["list", "-o", "json"]))?;
         let list: Value = serde_json::from_slice(&list.stdout).context("list -o json")?;
         self.hosts = texts(&list["hosts"], "name")?;
@@ -171,7 +175,7 @@ impl Lab {
     /// Kills a host's daemon and starts the build under test in its place.
     pub fn upgrade(&self, host: &str) -> Result<()> {
         self.sh(&["kill", host])?;
-        run(self.script().args(["start", host, "--bin"]).arg(tested()?)).map(drop)
+        run(self.script().args(["start", host, "--bin"]).arg(tested_binaries()?)).map(drop)
     }
 
     /// Restarts a daemon with its wire version limited to `newest`.
@@ -304,7 +308,7 @@ impl Lab {
 
     /// Waits until these hosts have equal digests, and returns them.
     pub fn converged(&self, hosts: &[&str]) -> Result<Value> {
-        within(AGREEMENT, "equal digests", || {
+        within(CONVERGENCE_TIMEOUT, "equal digests", || {
             let mut seen = hosts
                 .iter()
                 .map(|host| self.digests(host))
@@ -320,7 +324,7 @@ impl Lab {
 
     /// Waits for convergence, and returns the first host's objects with their versions. Digests are unsuitable for
     /// detecting writes, because they also change with facts such as acknowledged deletions.
-    pub fn agreed(&self, hosts: &[&str]) -> Result<Value> {
+    pub fn converged_objects(&self, hosts: &[&str]) -> Result<Value> {
         self.converged(hosts)?;
         self.objects(hosts.first().context("no hosts")?)
     }
@@ -371,7 +375,7 @@ impl Drop for Lab {
 }
 
 /// The folder of the binaries under test: `FABRIC_BIN`, or the cargo profile folder that holds this test.
-pub fn tested() -> Result<PathBuf> {
+pub fn tested_binaries() -> Result<PathBuf> {
     match std::env::var_os(BINARIES) {
         Some(folder) => Ok(folder.into()),
         None => Ok(std::env::current_exe()?

@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::socket::{setsockopt, sockopt};
 
+pub use crate::compat::load::*;
 use crate::deadline::eventually;
 use crate::flow::End;
 use crate::netns::inside;
@@ -23,18 +24,18 @@ pub const FIRST_PORT: u16 = 9000;
 const PORTS: u16 = 30;
 const SOCKETS: usize = 300;
 /// The port from which the server streams after a single request. Only conntrack entries let these datagrams pass.
-pub const ANSWERS_PORT: u16 = FIRST_PORT + PORTS;
-const ANSWERS: usize = 100;
+pub const STREAM_PORT: u16 = FIRST_PORT + PORTS;
+const STREAMS: usize = 100;
 pub const TCP_PORT: u16 = 8000;
 const CONNECTIONS: usize = 1000;
 /// The total number of flows.
-pub const FLOWS: usize = SOCKETS * PORTS as usize + ANSWERS + CONNECTIONS;
+pub const FLOWS: usize = SOCKETS * PORTS as usize + STREAMS + CONNECTIONS;
 /// The pause between rounds, which leaves CPU time for the daemons.
-const REST: Duration = Duration::from_millis(250);
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// After this time a datagram counts as lost, and a connection as stuck.
-const LOST: Duration = Duration::from_secs(10);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an idle server checks the stop flag.
-const LOOK: Duration = Duration::from_millis(300);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The receive buffer size, which must hold all datagrams in flight to one port.
 const BUFFER: usize = 4 << 20;
 
@@ -47,16 +48,16 @@ pub struct Load {
 
 #[derive(Debug, Default)]
 struct Shared {
-    over: AtomicBool,
+    stop: AtomicBool,
     /// Completed rounds for each of the three kinds of flow. A round is one exchange on every flow of that kind.
     rounds: [AtomicU64; 3],
     /// The first error.
-    wrong: OnceLock<String>,
+    first_error: OnceLock<String>,
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::SeqCst)
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::SeqCst)
     }
 
     fn counts(&self) -> [u64; 3] {
@@ -66,10 +67,10 @@ impl Shared {
     /// Runs rounds for one kind of flow until the load is stopped or a round fails.
     fn rounds(&self, kind: usize, mut round: impl FnMut(u64) -> Result<()>) {
         let mut number = 0;
-        while !self.is_over() {
+        while !self.is_stopped() {
             if let Err(error) = round(number) {
                 // Only the first error is kept.
-                let _ = self.wrong.set(format!("round {number}: {error:#}"));
+                let _ = self.first_error.set(format!("round {number}: {error:#}"));
                 return;
             }
             number += 1;
@@ -87,18 +88,18 @@ impl Load {
             shared: Arc::default(),
             threads: Vec::new(),
         };
-        load.echoes(client, server)?;
-        load.answers(client, server)?;
-        load.connections(client, server)?;
-        load.goes_on("all flows start")?;
+        load.start_echoes(client, server)?;
+        load.start_streams(client, server)?;
+        load.start_connections(client, server)?;
+        load.wait_for_progress("all flows start")?;
         Ok(load)
     }
 
     /// Waits until every flow has completed two more rounds, so that one whole round began after this call.
-    pub fn goes_on(&self, what: &str) -> Result<()> {
+    pub fn wait_for_progress(&self, what: &str) -> Result<()> {
         let before = self.shared.counts();
         let wrong = eventually(what, || {
-            let wrong = self.shared.wrong.get();
+            let wrong = self.shared.first_error.get();
             let counts = self.shared.counts();
             let all = counts.iter().zip(before).all(|(count, before)| *count >= before + 2);
             ensure!(wrong.is_some() || all, "rounds were {before:?}, are {counts:?}");
@@ -112,49 +113,51 @@ impl Load {
         self.threads.push(thread::spawn(move || f(&shared)));
     }
 
-    fn echoes(&mut self, client: &End, server: &End) -> Result<()> {
-        for port in FIRST_PORT..ANSWERS_PORT {
-            let socket = bound(server, port, LOOK)?;
+    fn start_echoes(&mut self, client: &End, server: &End) -> Result<()> {
+        for port in FIRST_PORT..STREAM_PORT {
+            let socket = bound(server, port, STOP_POLL_INTERVAL)?;
             self.spawn(move |shared| echo(&socket, shared));
         }
         let sockets = (0..SOCKETS)
-            .map(|_| bound(client, 0, LOST))
+            .map(|_| bound(client, 0, LOSS_TIMEOUT))
             .collect::<Result<Vec<_>>>()?;
         let to = server.address;
         self.spawn(move |shared| {
             shared.rounds(0, |number| {
-                thread::sleep(REST);
-                sockets.iter().try_for_each(|socket| ask_all(socket, to, number))
+                thread::sleep(ROUND_INTERVAL);
+                sockets.iter().try_for_each(|socket| echo_round(socket, to, number))
             });
         });
         Ok(())
     }
 
-    fn answers(&mut self, client: &End, server: &End) -> Result<()> {
-        let mouth = bound(server, ANSWERS_PORT, LOST)?;
-        let ears = (0..ANSWERS)
-            .map(|_| bound(client, 0, LOST))
+    fn start_streams(&mut self, client: &End, server: &End) -> Result<()> {
+        let sender = bound(server, STREAM_PORT, LOSS_TIMEOUT)?;
+        let ears = (0..STREAMS)
+            .map(|_| bound(client, 0, LOSS_TIMEOUT))
             .collect::<Result<Vec<_>>>()?;
         let mut to = Vec::new();
-        for ear in &ears {
-            ear.send_to(b"speak", (server.address, ANSWERS_PORT))?;
-            to.push(mouth.recv_from(&mut [0; 8]).context("no request arrived")?.1);
+        for receiver in &ears {
+            receiver.send_to(b"speak", (server.address, STREAM_PORT))?;
+            to.push(sender.recv_from(&mut [0; 8]).context("no request arrived")?.1);
         }
-        self.spawn(move |shared| speak(&mouth, &to, shared));
+        self.spawn(move |shared| send_stream(&sender, &to, shared));
         self.spawn(move |shared| {
-            shared.rounds(1, |number| ears.iter().try_for_each(|ear| expect(ear, number)));
+            shared.rounds(1, |number| {
+                ears.iter().try_for_each(|receiver| expect(receiver, number))
+            });
         });
         Ok(())
     }
 
-    fn connections(&mut self, client: &End, server: &End) -> Result<()> {
+    fn start_connections(&mut self, client: &End, server: &End) -> Result<()> {
         let listener = inside(&server.netns, || Ok(TcpListener::bind((server.address, TCP_PORT))?))?;
         let (mut near, mut far) = (Vec::new(), Vec::new());
         let to = SocketAddr::from((server.address, TCP_PORT));
         inside(&client.netns, || {
             for _ in 0..CONNECTIONS {
-                near.push(patient(TcpStream::connect_timeout(&to, LOST)?)?);
-                far.push(patient(listener.accept()?.0)?);
+                near.push(with_timeouts(TcpStream::connect_timeout(&to, LOSS_TIMEOUT)?)?);
+                far.push(with_timeouts(listener.accept()?.0)?);
             }
             Ok(())
         })?;
@@ -166,7 +169,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::SeqCst);
+        self.shared.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 eprintln!("    a thread of the load panicked");
@@ -183,16 +186,16 @@ fn bound(end: &End, port: u16, patience: Duration) -> Result<UdpSocket> {
     Ok(socket)
 }
 
-fn patient(stream: TcpStream) -> Result<TcpStream> {
+fn with_timeouts(stream: TcpStream) -> Result<TcpStream> {
     stream.set_nodelay(true)?;
-    stream.set_write_timeout(Some(LOST))?;
-    stream.set_read_timeout(Some(2 * LOST))?;
+    stream.set_write_timeout(Some(LOSS_TIMEOUT))?;
+    stream.set_read_timeout(Some(2 * LOSS_TIMEOUT))?;
     Ok(stream)
 }
 
 fn echo(socket: &UdpSocket, shared: &Shared) {
     let mut buffer = [0; 8];
-    while !shared.is_over() {
+    while !shared.is_stopped() {
         if let Ok((length, from)) = socket.recv_from(&mut buffer) {
             // An error is a lost datagram, which the client sees.
             let _ = socket.send_to(&buffer[..length], from);
@@ -201,8 +204,8 @@ fn echo(socket: &UdpSocket, shared: &Shared) {
 }
 
 /// Sends one datagram to each echo port, and waits for all echoes.
-fn ask_all(socket: &UdpSocket, to: IpAddr, number: u64) -> Result<()> {
-    let mut left: BTreeSet<u16> = (FIRST_PORT..ANSWERS_PORT).collect();
+fn echo_round(socket: &UdpSocket, to: IpAddr, number: u64) -> Result<()> {
+    let mut left: BTreeSet<u16> = (FIRST_PORT..STREAM_PORT).collect();
     for port in &left {
         socket.send_to(&number.to_be_bytes(), (to, *port))?;
     }
@@ -219,25 +222,26 @@ fn ask_all(socket: &UdpSocket, to: IpAddr, number: u64) -> Result<()> {
     Ok(())
 }
 
-fn speak(mouth: &UdpSocket, to: &[SocketAddr], shared: &Shared) {
+fn send_stream(sender: &UdpSocket, to: &[SocketAddr], shared: &Shared) {
     let mut number = 0_u64;
-    while !shared.is_over() {
+    while !shared.is_stopped() {
         for address in to {
             // An error is a lost datagram, which the client sees.
-            let _ = mouth.send_to(&number.to_be_bytes(), address);
+            let _ = sender.send_to(&number.to_be_bytes(), address);
         }
         number += 1;
-        thread::sleep(REST);
+        thread::sleep(ROUND_INTERVAL);
     }
 }
 
 /// Checks that the next datagram has this sequence number.
-fn expect(ear: &UdpSocket, number: u64) -> Result<()> {
+fn expect(receiver: &UdpSocket, number: u64) -> Result<()> {
     let mut buffer = [0; 8];
-    ear.recv(&mut buffer)
+    receiver
+        .recv(&mut buffer)
         .context("the server's datagrams stopped arriving")?;
-    let said = u64::from_be_bytes(buffer);
-    ensure!(said == number, "received {said}, expected {number}");
+    let received = u64::from_be_bytes(buffer);
+    ensure!(received == number, "received {received}, expected {number}");
     Ok(())
 }
 
@@ -249,7 +253,7 @@ fn echo_bytes(stream: &mut TcpStream) -> Result<()> {
 
 /// Sends a sequence number on every connection, and checks the echoes.
 fn exchange(streams: &mut [TcpStream], number: u64) -> Result<()> {
-    thread::sleep(REST);
+    thread::sleep(ROUND_INTERVAL);
     for stream in &mut *streams {
         stream
             .write_all(&number.to_be_bytes())

@@ -11,9 +11,9 @@ use anyhow::{Context as _, Result};
 use crate::netns::command;
 
 /// The largest frame of a guest.
-const LONGEST: usize = 9216;
+const FRAME_MAX: usize = 9216;
 /// The receive timeout.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A VM that can be started and killed repeatedly.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Machine {
     pub fn new(host: impl Into<String>, tap: &str) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let card = UnixDatagram::bind(folder.path().join("card"))?;
-        card.set_read_timeout(Some(PATIENCE))?;
+        card.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         Ok(Self {
             host: host.into(),
             tap: tap.into(),
@@ -80,7 +80,7 @@ impl Machine {
 
     /// The next frame for the guest, or `None` after one second.
     pub fn receive(&self) -> Result<Option<Vec<u8>>> {
-        let mut frame = vec![0; LONGEST];
+        let mut frame = vec![0; FRAME_MAX];
         match self.card.recv(&mut frame) {
             Ok(length) => {
                 frame.truncate(length);

@@ -13,14 +13,14 @@ use nix::sys::socket::sockopt::RcvBufForce;
 
 use crate::lab::Workload;
 use crate::netns::inside;
-use crate::scenario::say;
+use crate::scenario::progress;
 
 /// The interval between datagrams.
-const PACE: Duration = Duration::from_millis(2);
+const SEND_INTERVAL: Duration = Duration::from_millis(2);
 /// After this long without a datagram, none is assumed to be in flight.
 const SILENCE: Duration = Duration::from_secs(2);
 /// The minimum number of datagrams for a meaningful result.
-const MIN: u64 = 500;
+const DATAGRAMS_MIN: u64 = 500;
 
 /// Datagrams that are sent until [`Numbered::stop`].
 #[derive(Debug)]
@@ -33,19 +33,19 @@ pub struct Numbered {
 impl Numbered {
     pub fn start(from: &Workload, to: &Workload) -> Result<Self> {
         let bound = |w: &Workload| inside(&w.netns, || Ok(UdpSocket::bind((w.ipv4, 0))?));
-        let (mouth, ear) = (bound(from)?, bound(to)?);
-        mouth.connect(ear.local_addr()?)?;
+        let (send_socket, recv_socket) = (bound(from)?, bound(to)?);
+        send_socket.connect(recv_socket.local_addr()?)?;
         // A receiver that is not scheduled for a while must not look like packet loss.
-        setsockopt(&ear, RcvBufForce, &(16 << 20))?;
-        ear.set_read_timeout(Some(SILENCE))?;
+        setsockopt(&recv_socket, RcvBufForce, &(16 << 20))?;
+        recv_socket.set_read_timeout(Some(SILENCE))?;
         let stop: Arc<AtomicBool> = Arc::default();
         let stopped = stop.clone();
         let sender = thread::spawn(move || {
             let mut number = 0u64;
-            while number < MIN || !stopped.load(Ordering::SeqCst) {
-                mouth.send(&number.to_be_bytes())?;
+            while number < DATAGRAMS_MIN || !stopped.load(Ordering::SeqCst) {
+                send_socket.send(&number.to_be_bytes())?;
                 number += 1;
-                thread::sleep(PACE);
+                thread::sleep(SEND_INTERVAL);
             }
             Ok(number)
         });
@@ -55,7 +55,7 @@ impl Numbered {
             let (mut buffer, mut seen) = ([0; 8], BTreeSet::new());
             loop {
                 let was_stopped = stopped.load(Ordering::SeqCst);
-                match ear.recv(&mut buffer) {
+                match recv_socket.recv(&mut buffer) {
                     Ok(_) => seen.insert(u64::from_be_bytes(buffer)),
                     Err(_) if was_stopped => return seen.len() as u64,
                     Err(_) => continue,
@@ -76,7 +76,7 @@ impl Numbered {
     /// Stops sending, and fails if any datagram was lost.
     pub fn all_arrived(self) -> Result<()> {
         let (sent, received) = self.stop()?;
-        say(format!("{received} of {sent} datagrams"));
+        progress(format!("{received} of {sent} datagrams"));
         ensure!(received == sent, "{} of {sent} datagrams were lost", sent - received);
         Ok(())
     }

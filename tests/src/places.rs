@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
+pub use crate::compat::places::*;
 use crate::netns::{inside, run};
 
 /// The port on which every workload answers probes.
 const PORT: u16 = 7300;
 /// The interval between rounds of probes.
-const ROUND: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often an idle receiver checks the stop flag.
-const LOOK: Duration = Duration::from_millis(300);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A workload's namespace and its host-side interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub struct Place {
 
 /// A received probe or reply. Workloads are identified by their index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Seen {
+pub enum Event {
     /// A workload received a probe.
     Asked {
         /// The epoch of the probe.
@@ -68,18 +69,18 @@ pub struct Places {
 
 #[derive(Debug, Default)]
 struct Shared {
-    over: AtomicBool,
-    moment: AtomicU64,
-    seen: Mutex<BTreeSet<Seen>>,
+    stop: AtomicBool,
+    epoch: AtomicU64,
+    events: Mutex<BTreeSet<Event>>,
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::SeqCst)
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::SeqCst)
     }
 
-    fn note(&self, seen: Seen) {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(seen);
+    fn record(&self, seen: Event) {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).insert(seen);
     }
 }
 
@@ -105,12 +106,12 @@ impl Places {
         };
         batch(&[], &places.all.iter().map(link).collect::<String>())?;
         for number in 0..places.all.len() {
-            places.answers(number)?;
+            places.start_responder(number)?;
         }
         Ok(places)
     }
 
-    fn answers(&mut self, number: usize) -> Result<()> {
+    fn start_responder(&mut self, number: usize) -> Result<()> {
         let place = &self.all[number];
         // Revalidate neighbour entries quickly, because addresses move to new MAC addresses.
         inside(&place.netns, || {
@@ -128,37 +129,38 @@ impl Places {
         let socket = bound(place, PORT)?;
         let (shared, number) = (Arc::clone(&self.shared), u32::try_from(number)?);
         self.threads
-            .push(thread::spawn(move || answer(&socket, number, &shared)));
+            .push(thread::spawn(move || answer_probes(&socket, number, &shared)));
         Ok(())
     }
 
     /// Makes the workload at this index probe these addresses continuously.
-    pub fn asks(&mut self, number: usize, addresses: &[Ipv4Addr]) -> Result<()> {
-        let mouth = bound(&self.all[number], 0)?;
-        let ear = mouth.try_clone()?;
+    pub fn start_prober(&mut self, number: usize, addresses: &[Ipv4Addr]) -> Result<()> {
+        let sender = bound(&self.all[number], 0)?;
+        let receiver = sender.try_clone()?;
         let (speaks, hears, addresses) = (Arc::clone(&self.shared), Arc::clone(&self.shared), addresses.to_vec());
         let by = u32::try_from(number)?;
         self.threads
-            .push(thread::spawn(move || ask(&mouth, &addresses, &speaks)));
-        self.threads.push(thread::spawn(move || hear(&ear, by, &hears)));
+            .push(thread::spawn(move || send_probes(&sender, &addresses, &speaks)));
+        self.threads
+            .push(thread::spawn(move || receive_replies(&receiver, by, &hears)));
         Ok(())
     }
 
     /// Starts the next epoch and returns its number.
-    pub fn next(&self) -> u64 {
-        self.shared.moment.fetch_add(1, Ordering::SeqCst) + 1
+    pub fn next_epoch(&self) -> u64 {
+        self.shared.epoch.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// Takes the probes and replies received since the last call.
     #[must_use]
-    pub fn seen(&self) -> BTreeSet<Seen> {
-        std::mem::take(&mut *self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn take_events(&self) -> BTreeSet<Event> {
+        std::mem::take(&mut *self.shared.events.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Drop for Places {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::SeqCst);
+        self.shared.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 eprintln!("    a place panicked");
@@ -180,17 +182,17 @@ fn batch(options: &[&str], lines: &str) -> Result<()> {
 
 fn bound(place: &Place, port: u16) -> Result<UdpSocket> {
     let socket = inside(&place.netns, || Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?))?;
-    socket.set_read_timeout(Some(LOOK))?;
+    socket.set_read_timeout(Some(STOP_POLL_INTERVAL))?;
     Ok(socket)
 }
 
-fn answer(socket: &UdpSocket, place: u32, shared: &Shared) {
+fn answer_probes(socket: &UdpSocket, place: u32, shared: &Shared) {
     let mut moment = [0; 8];
-    while !shared.is_over() {
+    while !shared.is_stopped() {
         let Ok((8, from)) = socket.recv_from(&mut moment) else {
             continue;
         };
-        shared.note(Seen::Asked {
+        shared.record(Event::Asked {
             moment: u64::from_be_bytes(moment),
             place,
         });
@@ -199,26 +201,26 @@ fn answer(socket: &UdpSocket, place: u32, shared: &Shared) {
     }
 }
 
-fn ask(mouth: &UdpSocket, addresses: &[Ipv4Addr], shared: &Shared) {
-    while !shared.is_over() {
+fn send_probes(sender: &UdpSocket, addresses: &[Ipv4Addr], shared: &Shared) {
+    while !shared.is_stopped() {
         for address in addresses {
-            let moment = shared.moment.load(Ordering::SeqCst);
+            let moment = shared.epoch.load(Ordering::SeqCst);
             // Sending fails while the workload is detached.
-            let _ = mouth.send_to(&moment.to_be_bytes(), (*address, PORT));
+            let _ = sender.send_to(&moment.to_be_bytes(), (*address, PORT));
         }
-        thread::sleep(ROUND);
+        thread::sleep(PROBE_INTERVAL);
     }
 }
 
-fn hear(ear: &UdpSocket, by: u32, shared: &Shared) {
+fn receive_replies(receiver: &UdpSocket, by: u32, shared: &Shared) {
     let mut buffer = [0; 12];
-    while !shared.is_over() {
-        let Ok((12, from)) = ear.recv_from(&mut buffer) else {
+    while !shared.is_stopped() {
+        let Ok((12, from)) = receiver.recv_from(&mut buffer) else {
             continue;
         };
         let (moment, place) = buffer.split_at(8);
         if let (IpAddr::V4(address), Ok(moment), Ok(place)) = (from.ip(), moment.try_into(), place.try_into()) {
-            shared.note(Seen::Answered {
+            shared.record(Event::Answered {
                 moment: u64::from_be_bytes(moment),
                 by,
                 address,

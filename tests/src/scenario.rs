@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Failed, Trial};
 
+pub use crate::compat::scenario::*;
 use crate::lab::{Lab, Underlay};
 
 /// The body of a step. `S` is the scenario's fixture.
@@ -45,7 +46,7 @@ pub fn seed() -> Result<u64> {
 }
 
 /// Prints a step's progress.
-pub fn say(what: impl std::fmt::Display) {
+pub fn progress(what: impl std::fmt::Display) {
     eprintln!("    {what}");
 }
 

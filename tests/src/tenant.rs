@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::frame::Station;
+use crate::frame::Addresses;
 use crate::lab::{Lab, mac_text};
 use crate::netns::run;
 
@@ -163,14 +163,14 @@ impl Nic {
 
     /// The first address of each of its subnets.
     #[must_use]
-    pub fn gateways(self) -> [IpAddr; 2] {
+    pub fn router_addresses(self) -> [IpAddr; 2] {
         Self { number: 1, ..self }.addresses()
     }
 
     /// Its MAC address with its IP address of the same family as `like`.
     #[must_use]
-    pub fn station(self, like: IpAddr) -> Station {
-        Station {
+    pub fn frame_addresses(self, like: IpAddr) -> Addresses {
+        Addresses {
             mac: self.mac(),
             ip: self.addresses()[usize::from(like.is_ipv6())],
         }

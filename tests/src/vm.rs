@@ -159,7 +159,7 @@ pub fn configure(netns: &Netns, nic: Nic) -> Result<()> {
     let [ipv4, ipv6] = nic.addresses();
     netns.ip(&format!("address add {ipv4}/24 dev eth0"))?;
     netns.ip(&format!("address add {ipv6}/64 dev eth0 nodad"))?;
-    nic.gateways()
+    nic.router_addresses()
         .iter()
         .try_for_each(|gateway| netns.ip(&format!("route add default via {gateway}")))
 }

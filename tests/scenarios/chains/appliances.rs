@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::capture::Capture;
 use fabric_tests::deadline::eventually;
-use fabric_tests::frame::{Station, udp};
+use fabric_tests::frame::{Addresses, udp};
 use fabric_tests::lab::{Lab, parse_mac};
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::wire::send_frames;
@@ -69,7 +69,7 @@ fn filters(site: &Site<'_>, firewall: &Firewall) -> Result<()> {
         refused(flow.client.receive(), "refused")?;
     }
     site.counts_each_packet_once()?;
-    site.carries_everything()?;
+    site.check_connectivity()?;
     ensure!(firewall.replies()? > before, "replies bypass the firewall");
     denied.iter().try_for_each(|flow| flow.server.is_silent())
 }
@@ -119,7 +119,7 @@ fn fail_modes(lab: &Lab) -> Result<()> {
     ensure!(trace.contains("unless the failing chain step drops it"), "{trace}");
     site.egress(&appliance(&["only"], "open"))?;
     site.reports("0/instances/only-in", false)?;
-    site.carries_everything()?;
+    site.check_connectivity()?;
     firewall.netns.ip("link set br0 up")?;
     site.reports("0/instances/only-in", true)?;
     site.tcp()?;
@@ -139,11 +139,11 @@ fn unsolicited(lab: &Lab) -> Result<()> {
         for ip in SERVER.addresses() {
             let socket = site.server.udp(ip, 7000)?;
             for [source, destination] in [steered, [CLIENT.mac(), SERVER.mac()]] {
-                let from = Station {
+                let from = Addresses {
                     mac: source,
-                    ..CLIENT.station(ip)
+                    ..CLIENT.frame_addresses(ip)
                 };
-                let frame = udp(from, Station { mac: destination, ip }, 7000)?;
+                let frame = udp(from, Addresses { mac: destination, ip }, 7000)?;
                 site.drops("chain_transit", || send_frames(&firewall.netns.name, "out", &[frame]))
                     .context(name)?;
             }

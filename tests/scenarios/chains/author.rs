@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
-use fabric_tests::lab::tested;
+use fabric_tests::lab::tested_binaries;
 use fabric_tests::netns::run;
 use tempfile::TempDir;
 
@@ -30,7 +30,7 @@ impl Author {
 
     /// Runs `fabricctl function` in the folder, without a daemon.
     pub(super) fn function(&self, arguments: &str) -> Result<String> {
-        let mut command = Command::new(tested()?.join("fabricctl"));
+        let mut command = Command::new(tested_binaries()?.join("fabricctl"));
         command
             .current_dir(&self.folder)
             .arg("function")

@@ -41,7 +41,7 @@ fn rate_limit(lab: &Lab) -> Result<()> {
         }
     }
     site.egress("{function: builtin/rate-limit, config: {bitsPerSecond: 10000000000}}")?;
-    site.carries_everything()
+    site.check_connectivity()
 }
 
 fn dscp_mark(lab: &Lab) -> Result<()> {
@@ -52,7 +52,7 @@ fn dscp_mark(lab: &Lab) -> Result<()> {
             &format!("{{function: builtin/dscp-mark, config: {{dscp: {dscp}}}}}"),
         )?;
         site.counts_each_packet_once()?;
-        site.carries_everything()?;
+        site.check_connectivity()?;
         for vm in [&site.client, &site.server] {
             captures(
                 &site,
@@ -73,7 +73,7 @@ fn mirror(lab: &Lab) -> Result<()> {
     let sensor = Vm::unconfigured(site.tenant, SENSOR, "fab3")?;
     for end in ENDS {
         site.chain(end, "{function: builtin/mirror, mirrorTo: sensor}")?;
-        site.carries_everything().context(end.1)?;
+        site.check_connectivity().context(end.1)?;
         captures(&site, &sensor, "udp", 4).context(end.1)?;
     }
     Ok(())
@@ -104,7 +104,7 @@ fn dns_server(lab: &Lab) -> Result<()> {
     dnsmasq.logs(&["started"])?;
     ENDS.into_iter().try_for_each(|end| {
         site.chain(end, DNS_FILTER)?;
-        judges(&site, SERVER.addresses()).context(end.1)
+        check_filtering(&site, SERVER.addresses()).context(end.1)
     })
 }
 
@@ -115,7 +115,7 @@ fn dns_resolver(lab: &Lab) -> Result<()> {
     site.tenant
         .apply(&[lan(&format!("dns: {{enabled: true, records: [{records}]}}"))])?;
     site.egress(DNS_FILTER)?;
-    judges(&site, CLIENT.gateways())?;
+    check_filtering(&site, CLIENT.router_addresses())?;
     for counter in ["allowed", "blocked"] {
         ensure!(
             site.status(&format!("0/counters/{counter}"))?.as_u64() >= Some(12),
@@ -125,7 +125,7 @@ fn dns_resolver(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn judges(site: &Site<'_>, servers: [IpAddr; 2]) -> Result<()> {
+fn check_filtering(site: &Site<'_>, servers: [IpAddr; 2]) -> Result<()> {
     for server in servers {
         let dig = |transport: &str, names: &[&str], text: &str| {
             let mut dig = command(&site.client.netns.name, "dig");

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
-use fabric_tests::scenario::{Step, say, step, tiered};
+use fabric_tests::scenario::{Step, progress, step, tiered};
 
 use super::site::{ENDS, Site};
 
 /// The interval between rounds of numbered messages.
-const PACE: Duration = Duration::from_micros(500);
+const ROUND_INTERVAL: Duration = Duration::from_micros(500);
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
@@ -62,9 +62,9 @@ pub(super) fn under_traffic(
                     "message {number} is {text:?}"
                 );
             }
-            thread::sleep(PACE);
+            thread::sleep(ROUND_INTERVAL);
         }
-        say(format!("{number} messages"));
+        progress(format!("{number} messages"));
         action.join().map_err(|_| anyhow!("the action panicked"))?
     })
 }

@@ -23,7 +23,9 @@ impl Connection {
     /// One flow of each address family. Nothing is sent yet.
     pub(super) fn udp(client: &Netns, server: &Netns, port: u16) -> Result<Vec<Self>> {
         let open = |ip: IpAddr| {
-            let near = inside(&client.name, || Ok(UdpSocket::bind((CLIENT.station(ip).ip, 0))?))?;
+            let near = inside(&client.name, || {
+                Ok(UdpSocket::bind((CLIENT.frame_addresses(ip).ip, 0))?)
+            })?;
             let far = inside(&server.name, || Ok(UdpSocket::bind((ip, port))?))?;
             near.connect(far.local_addr()?)?;
             far.connect(near.local_addr()?)?;

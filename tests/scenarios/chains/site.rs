@@ -170,7 +170,7 @@ impl<'a> Site<'a> {
     }
 
     /// Bulk TCP, datagrams, fragments and pings pass in both address families.
-    pub(super) fn carries_everything(&self) -> Result<()> {
+    pub(super) fn check_connectivity(&self) -> Result<()> {
         SERVER.addresses().into_iter().try_for_each(|ip| {
             let (from, to) = (end(&self.client, ip), end(&self.server, ip));
             flow::tcp(&from, &to, 1 << 20)?;
@@ -249,6 +249,6 @@ pub(super) fn refused<T>(outcome: Result<T>, text: &str) -> Result<()> {
 fn end(vm: &Vm<'_>, like: IpAddr) -> End {
     End {
         netns: vm.netns.name.clone(),
-        address: vm.nic.station(like).ip,
+        address: vm.nic.frame_addresses(like).ip,
     }
 }

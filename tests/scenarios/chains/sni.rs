@@ -40,10 +40,10 @@ fn lists(lab: &Lab) -> Result<()> {
     let site = Site::start(lab, "sni")?;
     let (_nginx, client) = (nginx(&site.server.netns)?, &site.client.netns);
     site.egress(FILTER)?;
-    judges(client, SERVER.addresses())?;
+    check_filtering(client, SERVER.addresses())?;
     site.reports("0/counters/allowed", 2)?;
     site.reports("0/counters/blocked", 2)?;
-    site.carries_everything()?;
+    site.check_connectivity()?;
     for quic in Connection::udp(client, &site.server.netns, 443)? {
         site.drops("function", || quic.client.send("hello"))?;
     }
@@ -63,7 +63,7 @@ fn segments(lab: &Lab) -> Result<()> {
     large_hellos(&site).context("as one GSO packet")?;
     // With this segment size, the name is not in the first segment.
     site.disable_offloads()?;
-    for (client, gateway) in CLIENT.addresses().into_iter().zip(SERVER.gateways()) {
+    for (client, gateway) in CLIENT.addresses().into_iter().zip(SERVER.router_addresses()) {
         site.server
             .netns
             .ip(&format!("route add {client} via {gateway} advmss 88"))?;
@@ -104,15 +104,15 @@ fn translated(lab: &Lab) -> Result<()> {
         })?;
     }
     site.egress(FILTER)?;
-    judges(client, next_hop)?;
-    judges(client, service).context("egress")?;
+    check_filtering(client, next_hop)?;
+    check_filtering(client, service).context("egress")?;
     site.chain((SERVER, "both"), FILTER)?;
-    judges(client, service).context("ingress")?;
-    judges(&site.server.netns, next_hop).context("on the gateway node")?;
-    judges(&outside, public).context("on the gateway node")?;
+    check_filtering(client, service).context("ingress")?;
+    check_filtering(&site.server.netns, next_hop).context("on the gateway node")?;
+    check_filtering(&outside, public).context("on the gateway node")?;
     site.server.relocate("fab2", "fab1")?;
     eventually("the server has moved", || curl(&outside, public[0], "good.test"))?;
-    judges(&outside, public)
+    check_filtering(&outside, public)
 }
 
 fn external(number: u8) -> [IpAddr; 2] {
@@ -134,7 +134,7 @@ fn outside(lab: &Lab) -> Result<Netns> {
     Ok(outside)
 }
 
-fn judges(client: &Netns, servers: [IpAddr; 2]) -> Result<()> {
+fn check_filtering(client: &Netns, servers: [IpAddr; 2]) -> Result<()> {
     servers.into_iter().try_for_each(|ip| {
         contains(&curl(client, ip, "good.test")?, &["page of good.test"])?;
         refused(curl(client, ip, "bad.test"), "reset").context(ip)

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::lab::{Lab, tested};
+use fabric_tests::lab::{Lab, tested_binaries};
 use fabric_tests::netns::{Netns, output};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{Step, step};
@@ -130,7 +130,7 @@ fn join(lab: &Lab) -> Result<()> {
 }
 
 fn start_node(host: &Netns, address: &str, arguments: &[&str]) -> Result<Peer> {
-    let mut node = Peer::new(&host.name, &tested()?, "late", address)?;
+    let mut node = Peer::new(&host.name, &tested_binaries()?, "late", address)?;
     let made = node.node(arguments)?;
     ensure!(made.status.success(), "{made:?}");
     node.start()?;

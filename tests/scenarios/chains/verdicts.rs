@@ -31,7 +31,7 @@ fn verdicts(site: &Site<'_>) -> Result<()> {
             edits(site).context(end.1)?;
             replies(site).context(end.1)?;
             site.blocks("drop.", "function").context(end.1)?;
-            site.carries_everything().context(end.1)?;
+            site.check_connectivity().context(end.1)?;
         }
     }
     Ok(())
@@ -45,7 +45,7 @@ fn geneve(lab: &Lab) -> Result<()> {
     site.egress("{function: stamp}")?;
     edits(&site)?;
     client_gets_replies(&site)?;
-    site.carries_everything()
+    site.check_connectivity()
 }
 
 fn edits(site: &Site<'_>) -> Result<()> {

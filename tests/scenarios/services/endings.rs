@@ -68,7 +68,7 @@ fn deletions(world: &World) -> Result<()> {
     let mut connections = Connections::default();
     connections.open(&site.vms[0].netns, SERVICE.addresses(), PORT, 4)?;
     // Connect to a router port in the range that health checks use. No check matches, so the daemon must send a RST.
-    let stray = Connections::default().open(&site.vms[1].netns, NICS[1].gateways(), u16::MAX, 1);
+    let stray = Connections::default().open(&site.vms[1].netns, NICS[1].router_addresses(), u16::MAX, 1);
     contains(&format!("{stray:?}"), &["Connection refused"])?;
     site.ctl("fab1", "delete loadbalancer web")?;
     connections.are_reset().context("the domain's last load balancer")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::netns::output;
-use fabric_tests::scenario::{Step, say, step, tiered};
+use fabric_tests::scenario::{Step, progress, step, tiered};
 
 use super::connections::{Connections, during};
 use super::site::Site;
@@ -48,7 +48,7 @@ struct Load<'a> {
 impl Load<'_> {
     /// UDP flows without retransmission show that no packet is lost.
     fn drain(&self) -> Result<()> {
-        self.settled("fab1")?;
+        self.wait_for_active("fab1")?;
         let mut flows = Vec::new();
         for site in &self.sites {
             for ip in REMOTE {
@@ -109,9 +109,9 @@ impl Load<'_> {
 
     /// Old connections survive the action, and new ones work after it.
     fn event(&self, name: &'static str, active: &str, action: impl FnOnce() -> Result<()>) -> Result<()> {
-        say(name);
+        progress(name);
         self.connections
-            .survive(|| action().and_then(|()| self.settled(active)))
+            .survive(|| action().and_then(|()| self.wait_for_active(active)))
             .context(name)?;
         for site in &self.sites {
             Connections::default()
@@ -122,7 +122,7 @@ impl Load<'_> {
     }
 
     /// Waits until a node has the active role and fab3 knows it.
-    fn settled(&self, active: &str) -> Result<()> {
+    fn wait_for_active(&self, active: &str) -> Result<()> {
         self.sites.iter().try_for_each(|site| {
             site.active(active, true)?;
             eventually(format!("fab3 uses {active}"), || {

@@ -110,7 +110,7 @@ fn host(world: &World) -> Result<()> {
 
 /// Checks the paths with checksum offload at the senders, then without.
 pub(super) fn carry(world: &World, paths: &[Path<'_>]) -> Result<()> {
-    paths.iter().try_for_each(Path::carries_everything)?;
+    paths.iter().try_for_each(Path::check_connectivity)?;
     let outcome = paths.iter().try_for_each(|path| {
         compute_checksums(path.from, "eth0")?;
         compute_checksums(path.to, "eth0")?;

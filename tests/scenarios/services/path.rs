@@ -34,7 +34,7 @@ impl Path<'_> {
         })
     }
 
-    pub(super) fn carries_everything(&self) -> Result<()> {
+    pub(super) fn check_connectivity(&self) -> Result<()> {
         self.connects()?;
         for size in [56, 3000] {
             // The first large request may only discover the path MTU.

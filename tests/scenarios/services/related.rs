@@ -42,7 +42,7 @@ fn blackholed(world: &World) -> Result<()> {
     let site = Site::start(world, "hidden", "vxlan", &["fab3"])?;
     let routes = "routes: [{prefix: 203.0.113.0/29, blackhole: true}, {prefix: '2001:db8:e::/125', blackhole: true}]";
     site.tenant.apply(&[router(routes), site.gateway("mode: nat")])?;
-    site.outbound(&site.vms[0], site.snat()).carries_everything()
+    site.outbound(&site.vms[0], site.snat()).check_connectivity()
 }
 
 fn hairpin(world: &World) -> Result<()> {

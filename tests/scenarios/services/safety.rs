@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use fabric_tests::capture::Capture;
-use fabric_tests::frame::{self, Station};
+use fabric_tests::frame::{self, Addresses};
 use fabric_tests::netns::Netns;
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
@@ -65,7 +65,7 @@ fn unsolicited(site: &Site<'_>) -> Result<()> {
     let world = site.world;
     let mac = mac_of(&world.lab.netns("fab1"), "ext0")?;
     for ip in site.floating() {
-        let frames = [frame::udp(NICS[1].station(ip), Station { mac, ip }, 7000)?];
+        let frames = [frame::udp(NICS[1].frame_addresses(ip), Addresses { mac, ip }, 7000)?];
         site.drops("gateway_source", || send_frames(&world.upstream.name, "fab1", &frames))?;
     }
     site.snat()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use fabric_tests::capture::Capture;
 use fabric_tests::deadline::{eventually, repeatedly, within};
-use fabric_tests::frame::{self, Station};
+use fabric_tests::frame::{self, Addresses};
 use fabric_tests::netns::{Netns, output};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
@@ -97,7 +97,7 @@ fn priority_tags(world: &World) -> Result<()> {
         let server = bind(&vm.netns, 7000)?;
         // The second frame finds the flow cached.
         for (from, ip) in REMOTE.into_iter().zip(site.floating()).flat_map(|it| [it; 2]) {
-            let plain = frame::udp(Station { mac: [2; 6], ip: from }, Station { mac, ip }, 7000)?;
+            let plain = frame::udp(Addresses { mac: [2; 6], ip: from }, Addresses { mac, ip }, 7000)?;
             let tagged = [&plain[..12], &[0x81, 0, 0xa0, 0], &plain[12..]].concat();
             eventually(format!("{ip} in {}", vm.nic.name), || {
                 send_frames(&world.upstream.name, "fab1", std::slice::from_ref(&tagged))?;

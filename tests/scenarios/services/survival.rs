@@ -1,7 +1,7 @@
 //! Translated connections survive a killed daemon, an upgrade and their guest's migration.
 
 use anyhow::{Context as _, Result};
-use fabric_tests::fault::to_another_build;
+use fabric_tests::fault::simulate_other_build;
 use fabric_tests::scenario::{Step, step, tiered};
 use fabric_tests::tenant::object;
 
@@ -52,7 +52,7 @@ fn restart(world: &World, host: &str, upgrade: bool, connections: &Connections) 
     let lab = &world.lab;
     let while_dead = connections.survive(|| lab.sh(&["kill", host]));
     if upgrade {
-        to_another_build(lab, host)?;
+        simulate_other_build(lab, host)?;
     }
     let restarted = connections.survive(|| {
         lab.sh(&["start", host])?;

@@ -13,7 +13,7 @@ use fabric_tests::scenario::{on, step};
 
 pub(crate) fn main() -> ExitCode {
     let steps = vec![
-        step("every_route_checks_the_role", routes::walk),
+        step("every_route_checks_the_role", routes::check_every_operation),
         step("operation_ids_are_unique", routes::unique_ids),
         step("an_editor_cannot_apply_privileged_settings", roles::apply),
         step(

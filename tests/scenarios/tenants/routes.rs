@@ -27,7 +27,7 @@ struct Operation {
     id: String,
 }
 
-pub(super) fn walk(lab: &Lab) -> Result<()> {
+pub(super) fn check_every_operation(lab: &Lab) -> Result<()> {
     lab.sh(&["attach", "fab2", "blue/web-2"])?;
     for workload in ["red-web-2", "blue-web-2"] {
         // Gives both domains a drop counter.

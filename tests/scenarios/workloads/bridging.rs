@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Result, ensure};
-use fabric_tests::frame::{self, Station};
+use fabric_tests::frame::{self, Addresses};
 use fabric_tests::lab::{Lab, mac_text};
 use fabric_tests::netns::{Netns, command, run};
 use fabric_tests::sandbox::contains;
@@ -69,7 +69,7 @@ fn nested(lab: &Lab) -> Result<()> {
     inner.ip("link set inner name eth0")?;
     configure(&inner, INNER)?;
     let [ip, _] = CLIENT.addresses();
-    let send = || outer.send(&[frame::udp(INNER.station(ip), CLIENT.station(ip), 5000)?]);
+    let send = || outer.send(&[frame::udp(INNER.frame_addresses(ip), CLIENT.frame_addresses(ip), 5000)?]);
     drops(tenant, "fab1", UPLINK, "source_mac", send)?;
 
     tenant.apply(&[UPLINK.endpoint(&format!("{addresses}, allowedMacs: ['02:00:00:00:01:32']"))])?;
@@ -104,14 +104,14 @@ fn impersonation(lab: &Lab) -> Result<()> {
     reaches(&client.netns, &owner.netns, &SERVER.addresses())?;
     let send = |frame| send_frames(&metal.name, "eth0", &[frame]);
     for ip in SERVER.addresses() {
-        let (own, to) = (INNER.station(ip), CLIENT.station(ip));
+        let (own, to) = (INNER.frame_addresses(ip), CLIENT.frame_addresses(ip));
         let socket = client.udp(to.ip, 5000)?;
         let (other_mac, other_ip) = (
-            Station {
+            Addresses {
                 mac: SERVER.mac(),
                 ..own
             },
-            Station { ip, ..own },
+            Addresses { ip, ..own },
         );
         for (reason, from) in [("source_mac", other_mac), ("source_address", other_ip)] {
             drops(tenant, "fab1", UPLINK, reason, || send(frame::udp(from, to, 5000)?))?;

@@ -122,7 +122,7 @@ fn truncation(lab: &Lab) -> Result<()> {
     )?;
     dig(&vm, "@10.1.0.1 +ignore +bufsize=512 medium.big.internal TXT", &[" tc "])?;
     dig(&vm, "@10.1.0.1 medium.big.internal TXT", &["ANSWER: 4,", "(UDP)"])?;
-    for server in CLIENT.gateways() {
+    for server in CLIENT.router_addresses() {
         dig(
             &vm,
             &format!("@{server} +bufsize=4096 large.big.internal TXT"),

@@ -54,7 +54,7 @@ fn reordered(lab: &Lab) -> Result<()> {
 /// One fragment of a datagram. `id` is also the source port, so every datagram starts a flow.
 fn fragment(to: IpAddr, port: u16, id: u16, index: u16) -> Result<Vec<u8>> {
     let (offset, more) = (IpFragOffset::try_new(index * FRAGMENT / 8)?, index < 2);
-    let (ether_type, headers, udp) = match (CLIENT.station(to).ip, to) {
+    let (ether_type, headers, udp) = match (CLIENT.frame_addresses(to).ip, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             let mut ip = Ipv4Header::new(FRAGMENT, 64, IpNumber::UDP, from.octets(), to.octets())?;
             (ip.identification, ip.fragment_offset) = (id, offset);

@@ -51,7 +51,7 @@ fn shared(lab: &Lab) -> Result<()> {
 fn both_answer(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<()> {
     let servers = [hops[0].udp(address, 5000)?, hops[1].udp(address, 5000)?];
     let flows = (0..FLOWS)
-        .map(|_| client.udp(FAR.station(address).ip, 0))
+        .map(|_| client.udp(FAR.frame_addresses(address).ip, 0))
         .collect::<Result<Vec<_>>>()?;
     for flow in &flows {
         flow.send_to(&[0], (address, 5000))?;
@@ -74,7 +74,7 @@ fn both_answer(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<(
 fn errors_follow_their_flow(client: &Vm<'_>, hops: &[Vm<'_>; 2], address: IpAddr) -> Result<()> {
     for port in (6000..).take(FLOWS / 4) {
         let servers = [hops[0].udp(address, port)?, hops[1].udp(address, port)?];
-        let flow = client.udp(FAR.station(address).ip, 0)?;
+        let flow = client.udp(FAR.frame_addresses(address).ip, 0)?;
         flow.send_to(&[0], (address, port))?;
         let server = eventually("the datagram", || {
             servers.iter().find(|it| it.recv(&mut [0]).is_ok()).context("none")

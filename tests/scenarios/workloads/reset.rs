@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use etherparse::PacketBuilder;
-use fabric_tests::frame::Station;
+use fabric_tests::frame::Addresses;
 use fabric_tests::lab::Lab;
 use fabric_tests::scenario::{Step, step, tiered};
 use fabric_tests::tenant::{Tenant, ingress, lan};
@@ -33,7 +33,10 @@ fn stray(lab: &Lab) -> Result<()> {
         for sender in Side::BOTH {
             let session = Session::tcp(&client, &server, (ip, 5000).into())?;
             settle(&server, &client)?;
-            let (near, far) = ((CLIENT.station(ip), session.client_port), (SERVER.station(ip), 5000));
+            let (near, far) = (
+                (CLIENT.frame_addresses(ip), session.client_port),
+                (SERVER.frame_addresses(ip), 5000),
+            );
             match sender {
                 Side::Client => client.send(&[reset(near, far)?])?,
                 Side::Server => server.send(&[reset(far, near)?])?,
@@ -47,7 +50,7 @@ fn stray(lab: &Lab) -> Result<()> {
 }
 
 /// Builds a TCP RST. Initial sequence numbers are random, so its fixed one is almost certainly outside the window.
-fn reset((from, source): (Station, u16), (to, destination): (Station, u16)) -> Result<Vec<u8>> {
+fn reset((from, source): (Addresses, u16), (to, destination): (Addresses, u16)) -> Result<Vec<u8>> {
     let ethernet = PacketBuilder::ethernet2(from.mac, to.mac);
     let ip = match (from.ip, to.ip) {
         (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), 64),

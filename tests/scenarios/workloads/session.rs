@@ -57,7 +57,7 @@ impl Session {
     }
 
     pub(super) fn udp(client: &Vm<'_>, server: &Vm<'_>, address: SocketAddr) -> Result<Self> {
-        let near = client.udp(client.nic.station(address.ip()).ip, 0)?;
+        let near = client.udp(client.nic.frame_addresses(address.ip()).ip, 0)?;
         let far = server.udp(address.ip(), address.port())?;
         for (socket, peer) in [(&near, &far), (&far, &near)] {
             socket.connect(peer.local_addr()?)?;

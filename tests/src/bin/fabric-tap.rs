@@ -42,7 +42,7 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let tap = Arc::new(tap(&arguments.tap, arguments.mtu).with_context(|| format!("making {}", arguments.tap))?);
-    let card = Arc::new(card(&arguments)?);
+    let card = Arc::new(create_guest_interface(&arguments)?);
     writeln!(io::stdout(), "ready")?;
     let outward = {
         let (from, to) = (Arc::clone(&card), Arc::clone(&tap));
@@ -67,7 +67,7 @@ fn tap(name: &str, mtu: u16) -> io::Result<SyncDevice> {
 }
 
 /// Creates the guest's interface: a tap, opened by a temporary thread inside the guest's namespace.
-fn card(arguments: &Arguments) -> Result<SyncDevice> {
+fn create_guest_interface(arguments: &Arguments) -> Result<SyncDevice> {
     thread::scope(|scope| {
         let made = scope.spawn(|| -> Result<SyncDevice> {
             enter(&arguments.guest)?;

@@ -127,7 +127,7 @@ fn apply(site: &Site<'_>, object: &str) -> Result<String> {
 
 const DENY: &str = "kind: SecurityPolicy, name: new, spec: {appliesTo: {}, ingress: [{action: deny, protocol: udp}]}";
 
-pub(super) fn what_if(world: &World) -> Result<()> {
+pub(super) fn dry_run(world: &World) -> Result<()> {
     let site = site(world, "previewed")?;
     let client = &site.vms[2].netns;
     let ends = [

@@ -22,7 +22,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
         step("bad_arguments_are_refused", trace::refusals),
         step("flows_have_names_translations_counters_and_rules", flows::list),
         step("drops_keep_their_rule_and_stay_in_their_domain", flows::drops),
-        step("a_dry_run_lists_the_connections_that_it_cuts", flows::what_if),
+        step("a_dry_run_lists_the_connections_that_it_cuts", flows::dry_run),
         step("the_flow_log_has_every_connection", flows::log),
         step("a_capture_is_readable_and_bounded", capture::capture),
         step("an_unresponsive_host_makes_results_partial", flows::partial),

@@ -11,24 +11,24 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 /// The interval between probes, and so the resolution of the measurement.
-const PACE: Duration = Duration::from_micros(500);
+const PROBE_INTERVAL: Duration = Duration::from_micros(500);
 /// After this long without a reply, the traffic counts as denied.
 const SILENCE: Duration = Duration::from_millis(200);
 /// The timeout of a change.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Denies and allows traffic repeatedly. Prints the milliseconds from each allowing write to the first reply.
-pub(crate) fn first(to: SocketAddr, api: &Path, [allow, deny]: [&Path; 2], times: u32) -> Result<()> {
+pub(crate) fn time_to_first_reply(to: SocketAddr, api: &Path, [allow, deny]: [&Path; 2], times: u32) -> Result<()> {
     let (allow, deny) = (read(allow)?, read(deny)?);
     for _ in 0..times {
         apply(api, &deny)?;
         let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
         socket.connect(to)?;
-        silence(&socket)?;
+        wait_for_silence(&socket)?;
         let milliseconds = thread::scope(|scope| -> Result<f64> {
             let began = now();
             let written = scope.spawn(|| apply(api, &allow));
-            let arrived = answer(&socket);
+            let arrived = wait_for_reply(&socket);
             written
                 .join()
                 .unwrap_or_else(|_| bail!("the writer thread panicked"))
@@ -52,7 +52,7 @@ pub(crate) fn changes(api: &Path, folder: &Path, rate: u32, seconds: u64, writer
     let (began, over, next) = (now(), Duration::from_secs(seconds), AtomicU32::new(0));
     let written = thread::scope(|scope| -> Result<u32> {
         let writers: Vec<_> = (0..writers)
-            .map(|_| scope.spawn(|| write_in_turn(api, &manifests, rate, &next, (began, over))))
+            .map(|_| scope.spawn(|| write_when_due(api, &manifests, rate, &next, (began, over))))
             .collect();
         let counts = writers.into_iter().map(|writer| writer.join().unwrap_or(Ok(0)));
         counts.sum()
@@ -66,7 +66,7 @@ pub(crate) fn changes(api: &Path, folder: &Path, rate: u32, seconds: u64, writer
 }
 
 /// Applies each next manifest when it is due, until the time is up. Returns the number applied.
-fn write_in_turn(
+fn write_when_due(
     api: &Path,
     manifests: &[String],
     rate: u32,
@@ -87,9 +87,9 @@ fn write_in_turn(
 }
 
 /// Sends probes until one is answered, and returns the time of the reply.
-fn answer(socket: &UdpSocket) -> Result<Instant> {
-    socket.set_read_timeout(Some(PACE))?;
-    let end = now() + LIMIT;
+fn wait_for_reply(socket: &UdpSocket) -> Result<Instant> {
+    socket.set_read_timeout(Some(PROBE_INTERVAL))?;
+    let end = now() + TIMEOUT;
     while now() < end {
         // A failed send is retried by the next probe.
         drop(socket.send(b"?"));
@@ -97,13 +97,13 @@ fn answer(socket: &UdpSocket) -> Result<Instant> {
             return Ok(now());
         }
     }
-    bail!("no answer within {LIMIT:?} after the change")
+    bail!("no answer within {TIMEOUT:?} after the change")
 }
 
 /// Sends probes until the replies stop.
-fn silence(socket: &UdpSocket) -> Result<()> {
-    socket.set_read_timeout(Some(PACE))?;
-    let (end, mut since) = (now() + LIMIT, now());
+fn wait_for_silence(socket: &UdpSocket) -> Result<()> {
+    socket.set_read_timeout(Some(PROBE_INTERVAL))?;
+    let (end, mut since) = (now() + TIMEOUT, now());
     while now() < end {
         drop(socket.send(b"?"));
         if socket.recv(&mut [0; 64]).is_ok() {
@@ -112,7 +112,7 @@ fn silence(socket: &UdpSocket) -> Result<()> {
             return Ok(());
         }
     }
-    bail!("replies still arrive {LIMIT:?} after the deny")
+    bail!("replies still arrive {TIMEOUT:?} after the deny")
 }
 
 #[expect(clippy::disallowed_methods, reason = "it measures")]
@@ -125,5 +125,5 @@ fn read(path: &Path) -> Result<String> {
 }
 
 pub(crate) fn apply(api: &Path, manifest: &str) -> Result<()> {
-    fabric_tests::api::apply(api, manifest, LIMIT)
+    fabric_tests::api::apply(api, manifest, TIMEOUT)
 }

@@ -9,21 +9,21 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 /// The timeout of each connect and read.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts TCP connections and echoes UDP. The server closes first, so that TIME_WAIT does not use up the client's
 /// ports.
 pub(crate) fn serve(listen: SocketAddr) -> Result<()> {
     let listener = TcpListener::bind(listen).with_context(|| format!("listening on {listen}"))?;
     let echo = UdpSocket::bind(listen).with_context(|| format!("listening on {listen}"))?;
-    thread::spawn(move || answer(&echo));
+    thread::spawn(move || echo_udp(&echo));
     loop {
         // Accept errors come from clients that have already given up.
         drop(listener.accept());
     }
 }
 
-fn answer(socket: &UdpSocket) {
+fn echo_udp(socket: &UdpSocket) {
     let mut datagram = [0; 64];
     loop {
         // Socket errors only mean that a datagram was rejected in transit.
@@ -42,7 +42,7 @@ pub(crate) fn connect(to: SocketAddr, seconds: u64, threads: usize) -> Result<()
             .map(|_| {
                 scope.spawn(|| -> io::Result<()> {
                     while !over.load(Ordering::Relaxed) {
-                        once(to)?;
+                        connect_once(to)?;
                         count.fetch_add(1, Ordering::Relaxed);
                     }
                     Ok(())
@@ -61,9 +61,9 @@ pub(crate) fn connect(to: SocketAddr, seconds: u64, threads: usize) -> Result<()
     Ok(())
 }
 
-fn once(to: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, LIMIT)?;
-    stream.set_read_timeout(Some(LIMIT))?;
+fn connect_once(to: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.read_to_end(&mut Vec::new())?;
     Ok(())
 }

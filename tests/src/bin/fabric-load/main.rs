@@ -129,7 +129,7 @@ fn main() -> Result<()> {
             allow,
             deny,
             times,
-        } => change::first(to, &api, [&allow, &deny], times),
+        } => change::time_to_first_reply(to, &api, [&allow, &deny], times),
         Command::Changes {
             api,
             manifests,

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use crate::change::apply;
 
 /// The timeout for a write to replicate.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints, for each write, the milliseconds from the API call until the last of the other nodes returns it.
 pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
@@ -27,7 +27,10 @@ pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
         let began = now();
         apply(write, &manifest)?;
         let last = thread::scope(|scope| -> Result<Instant> {
-            let waits: Vec<_> = read.iter().map(|api| scope.spawn(|| shown(api, &label))).collect();
+            let waits: Vec<_> = read
+                .iter()
+                .map(|api| scope.spawn(|| wait_until_visible(api, &label)))
+                .collect();
             let mut last = began;
             for wait in waits {
                 last = last.max(wait.join().unwrap_or_else(|_| bail!("a reader thread panicked"))?);
@@ -40,19 +43,19 @@ pub(crate) fn spread(write: &Path, read: &[PathBuf], times: u32) -> Result<()> {
 }
 
 /// Polls a node until it returns this label, and returns that time.
-fn shown(api: &Path, label: &str) -> Result<Instant> {
+fn wait_until_visible(api: &Path, label: &str) -> Result<Instant> {
     let (begun, wanted) = (now(), format!("\"{label}\""));
-    while begun.elapsed() < LIMIT {
+    while begun.elapsed() < TIMEOUT {
         if get(api)?.contains(&wanted) {
             return Ok(now());
         }
     }
-    bail!("{} does not show {label} within {LIMIT:?}", api.display())
+    bail!("{} does not show {label} within {TIMEOUT:?}", api.display())
 }
 
 fn get(api: &Path) -> Result<String> {
     let mut stream = UnixStream::connect(api).with_context(|| format!("calling {}", api.display()))?;
-    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET /v1/domains/spread/endpoint/e HTTP/1.1\r\nhost: fabric\r\nconnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

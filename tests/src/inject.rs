@@ -6,8 +6,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+pub use crate::compat::inject::*;
 use crate::deadline::eventually;
-use crate::frame::Station;
+use crate::frame::Addresses;
 use crate::lab::{Lab, Workload};
 use crate::netns::run;
 use crate::wire::{mac_of, send_frames};
@@ -17,8 +18,8 @@ pub const COPIES: u64 = 3;
 
 /// A workload's MAC and IPv4 address.
 #[must_use]
-pub fn ipv4(workload: &Workload) -> Station {
-    Station {
+pub fn ipv4(workload: &Workload) -> Addresses {
+    Addresses {
         mac: workload.mac,
         ip: workload.ipv4,
     }
@@ -26,28 +27,28 @@ pub fn ipv4(workload: &Workload) -> Station {
 
 /// A workload's MAC and IPv6 address.
 #[must_use]
-pub fn ipv6(workload: &Workload) -> Station {
-    Station {
+pub fn ipv6(workload: &Workload) -> Addresses {
+    Addresses {
         mac: workload.mac,
         ip: workload.ipv6,
     }
 }
 
 /// A host's underlay MAC address and tunnel address.
-pub fn host(lab: &Lab, name: &str) -> Result<Station> {
+pub fn host(lab: &Lab, name: &str) -> Result<Addresses> {
     let netns = lab.netns(name);
     let mac = mac_of(&netns, "eth0")?;
     let number: u8 = name.trim_start_matches("fab").parse().context("a host is fabN")?;
     let status = lab.json(name, &["status"])?;
     let ip: IpAddr = status["node"]["tunnel"][0].as_str().context("node.tunnel")?.parse()?;
     ensure!(number > 0, "hosts count from 1");
-    Ok(Station { mac, ip })
+    Ok(Addresses { mac, ip })
 }
 
 /// The VNI of a network.
 pub fn vni(lab: &Lab, domain: &str, network: &str) -> Result<u32> {
     let object = lab.json("fab1", &["get", "network", network, "-d", domain])?;
-    let object = one(object)?;
+    let object = single_object(object)?;
     let vni = object["spec"]["vni"]
         .as_u64()
         .with_context(|| format!("no VNI in {object}"))?;
@@ -55,7 +56,7 @@ pub fn vni(lab: &Lab, domain: &str, network: &str) -> Result<u32> {
 }
 
 /// Unwraps a response that is a single object or a list of one.
-pub fn one(answer: Value) -> Result<Value> {
+pub fn single_object(answer: Value) -> Result<Value> {
     match answer {
         Value::Array(mut list) if list.len() == 1 => Ok(list.remove(0)),
         Value::Object(_) => Ok(answer),
@@ -87,7 +88,7 @@ pub fn links(netns: &str) -> Result<Vec<Value>> {
 
 /// Where a frame is injected, which determines the host that must drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum From<'a> {
+pub enum Origin<'a> {
     /// Sent by a workload to its host.
     Workload(&'a Workload),
     /// Sent from the underlay to this host.
@@ -95,10 +96,10 @@ pub enum From<'a> {
 }
 
 /// Sends [`COPIES`] of a frame; the host must count them all under `reason`.
-pub fn must_drop(lab: &Lab, from: From<'_>, frame: Vec<u8>, reason: &str) -> Result<()> {
+pub fn must_drop(lab: &Lab, from: Origin<'_>, frame: Vec<u8>, reason: &str) -> Result<()> {
     let (host, netns, interface) = match from {
-        From::Workload(workload) => (workload.host.as_str(), workload.netns.clone(), "eth0"),
-        From::Underlay(host) => (host, lab.netns("underlay"), host),
+        Origin::Workload(workload) => (workload.host.as_str(), workload.netns.clone(), "eth0"),
+        Origin::Underlay(host) => (host, lab.netns("underlay"), host),
     };
     let before = lab.dropped(host, reason)?;
     let all = lab.json(host, &["drops"])?;

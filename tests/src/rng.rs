@@ -1,16 +1,18 @@
 //! A deterministic pseudorandom number generator (xorshift, Marsaglia 2003).
 
-#[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub use crate::compat::rng::*;
 
-impl Dice {
+#[derive(Debug, Clone)]
+pub struct Rng(u64);
+
+impl Rng {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     /// A number below `sides`.
-    pub fn roll(&mut self, sides: u64) -> u64 {
+    pub fn below(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -22,7 +24,7 @@ impl Dice {
     /// # Panics
     /// If the slice is empty.
     pub fn pick<T: Clone>(&mut self, of: &[T]) -> T {
-        let index = usize::try_from(self.roll(of.len() as u64)).unwrap_or_default();
+        let index = usize::try_from(self.below(of.len() as u64)).unwrap_or_default();
         of[index].clone()
     }
 }
