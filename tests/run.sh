@@ -50,7 +50,7 @@ select_stages() {
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
     # The soak test has deadlines, so it follows the stages that run in the background.
-    all+=(kernels ansible scenarios demo console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    all+=(kernels ansible scenarios demo guide console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -67,7 +67,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|soak|demo|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -94,6 +94,7 @@ run_suite() (
 run_doc() { cargo test --workspace --locked --doc; }
 run_soak() { privileged soak; }
 run_demo() { privileged demo; }
+run_guide() { privileged tests/guide.sh; }
 run_console() { privileged tests/console.sh; }
 run_ansible() { privileged tests/ansible/namespaces.sh; }
 run_openapi() { privileged tests/openapi/run.sh; }

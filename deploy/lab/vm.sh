@@ -100,6 +100,7 @@ vm_image() {
 #!/bin/busybox sh
 [ "$1" = bound ] || exit 0
 ifconfig eth0 "$ip" netmask "$subnet" mtu "$mtu"
+[ -z "$router" ] || route add default gw "$router"
 printf 'nameserver %s\nsearch %s\n' "$dns" "$domain" >/etc/resolv.conf
 echo "lease: $ip/$mask, MTU $mtu, resolver $dns, name $hostname.$domain"
 SCRIPT
