@@ -143,7 +143,8 @@ class Events:
             await lab.fabricctl(host, "status --wait")
             # The retransmissions of an interrupted health check would count against later events.
             checks = " or ".join(f"dst [{router}]" for router in inner(BACK, 1))
-            backends = [guest for tenant in self.tenants for guest in tenant.with_role("web") if guest.host == host]
+            guests = [guest for tenant in self.tenants for guest in tenant.guests if guest.host == host]
+            backends = [guest for guest in guests if guest.role in ("web", "bulk")]
             await lab.concurrently(lab.run(guest.name, "ss", "--kill", "--tcp", "--all", checks) for guest in backends)
             await self.recorder.sample(uncounted=backends)
         await self.await_active(PREFERRED_NODE)
