@@ -1,4 +1,5 @@
-//! Answers what its map says, whatever that is, and marks the packet and its words: for tests of what a function can do.
+//! Answers what its map says, whatever that is, and marks the packet and its words: for tests of what a function can
+//! do.
 
 #![no_std]
 #![no_main]

@@ -222,7 +222,8 @@ fn permission_errors_suggest_running_as_root() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::set_permissions(dir.path(), open).expect("opened");
     let program = dir.path().join("fabric-node");
-    // If this process wrote the copy, another test's child could inherit the descriptor, and exec would fail with ETXTBSY.
+    // If this process wrote the copy, another test's child could inherit the descriptor, and exec would fail with
+    // ETXTBSY.
     let copied = Command::new("cp")
         .arg(env!("CARGO_BIN_EXE_fabric-node"))
         .arg(&program)

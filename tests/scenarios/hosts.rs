@@ -1,4 +1,5 @@
-//! Conditions of real hosts: policy routing, a full disk, another VXLAN network, a VPN underlay, 1:1 NAT and renumbering.
+//! Conditions of real hosts: policy routing, a full disk, another VXLAN network, a VPN underlay, 1:1 NAT and
+//! renumbering.
 
 use std::net::UdpSocket;
 use std::path::PathBuf;

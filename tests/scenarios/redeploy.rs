@@ -22,8 +22,8 @@ const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 const COUNT: usize = 200;
 /// The number of fixed probers: one per host, in another network, probing every address.
 const PROBERS: usize = HOSTS.len();
-/// Every `PROBER_STRIDE`-th redeployed workload also probes every `TARGET_STRIDE`-th address. More would overflow the kernel's
-/// neighbour table, which holds 1,024 entries for all namespaces together.
+/// Every `PROBER_STRIDE`-th redeployed workload also probes every `TARGET_STRIDE`-th address. More would overflow the
+/// kernel's neighbour table, which holds 1,024 entries for all namespaces together.
 const PROBER_STRIDE: usize = 50;
 const TARGET_STRIDE: usize = 10;
 /// The number of concurrent API clients.

@@ -16,10 +16,10 @@
 //! | [`api`] | API calls over a daemon's Unix socket |
 //! | [`clients`] | continuous API writes, with a record of the acknowledged ones |
 //! | [`fault`] | pausing a daemon, wiping a host's kernel state, simulating another build's pins |
-//! | [`dice`] | seeded random numbers |
+//! | [`rng`] | seeded random numbers |
 //! | [`capture`], [`tshark`] | packet capture, and dissection with Wireshark |
 //! | [`frame`], [`wire`] | building and sending raw frames |
-//! | [`stage`] | a lab's addresses for crafted frames, and frame injection |
+//! | [`inject`] | a lab's addresses for crafted frames, and frame injection |
 //! | [`guest`] | a simulated VM behind a tap with segmentation offload |
 //! | [`machine`] | QEMU with a tap, which can be killed and started again |
 //! | [`peer`] | a standalone daemon outside a lab |

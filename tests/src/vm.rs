@@ -1,4 +1,5 @@
-//! A namespace that behaves like a virtual machine: it configures its own interface, and keeps its sockets when it moves.
+//! A namespace that behaves like a virtual machine: it configures its own interface, and keeps its sockets when it
+//! moves.
 //!
 //! ```text
 //! guest      hypervisor               hosts

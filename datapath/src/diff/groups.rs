@@ -45,7 +45,8 @@ pub(super) fn is_already_written(change: &Change<'_>, key: &StationKey, new: &St
     segment.is_some_and(|segment| change.group_updates.get(&segment.domain) != Some(&GroupUpdate::Union))
 }
 
-/// Writes the changed group bitmaps. Domains whose strategy is [`GroupUpdate::Closed`] are first set to deny all traffic.
+/// Writes the changed group bitmaps. Domains whose strategy is [`GroupUpdate::Closed`] are first set to deny all
+/// traffic.
 pub(super) fn update(change: &Change<'_>, operations: &mut Vec<Operation>) {
     for (number, way) in &change.group_updates {
         if let (GroupUpdate::Closed, Some(domain)) = (way, change.installed.domains.get(number)) {

@@ -76,7 +76,8 @@ impl Datapath {
         }
     }
 
-    /// Resolves when [`Self::handle_events`] has work to do. Cancel-safe: pending events and timers survive cancellation.
+    /// Resolves when [`Self::handle_events`] has work to do. Cancel-safe: pending events and timers survive
+    /// cancellation.
     pub async fn events_pending(&mut self) {
         while !self.refresh.changed {
             self.refresh.pending |= self.refresh.events.take();

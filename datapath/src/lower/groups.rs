@@ -70,7 +70,7 @@ pub(super) fn choose(wanted: &Forwarding, inputs: &Inputs<'_>) -> GroupBits {
     by_members(&groups, &stay, by_rules.as_ref(), inputs)
 }
 
-/// Chooses the bits for an incremental update, where `wanted` and `ground` hold only some FDB entries. Returns `None`
+/// Chooses the bits for an incremental update, where `wanted` and `inputs` hold only some FDB entries. Returns `None`
 /// if a full update is needed. If `previous` rules are replaced, the new ones must use the same groups, and no entry
 /// may change groups.
 pub(super) fn choose_incremental(

@@ -1,4 +1,5 @@
-//! Maglev tables (Eisenbud et al., NSDI 2016). They depend only on the backends' addresses, so all hosts compute the same ones.
+//! Maglev tables (Eisenbud et al., NSDI 2016). They depend only on the backends' addresses, so all hosts compute the
+//! same ones.
 
 use datapath_common::Address;
 use datapath_common::nat::{CHUNK, Chunk, MAGLEV_CHUNKS, MAGLEV_SLOTS, PoolKey};

@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
 
-/// Waits up to [`TIMEOUT`] in total until both ends of every programmed port with a carrier are operational. A port that
-/// times out is reported as waiting; a link event follows once it is ready.
+/// Waits up to [`TIMEOUT`] in total until both ends of every programmed port with a carrier are operational. A port
+/// that times out is reported as waiting; a link event follows once it is ready.
 pub(crate) async fn wait(
     netlink: &Netlink,
     mut ports: BTreeMap<EndpointName, PortState>,

@@ -13,7 +13,7 @@ fn inside(frame: &[u8]) -> Vec<u8> {
     Tunnel::inbound(RED).by_b(frame)
 }
 
-/// Builds an ICMP error about a frame, with `speaker`'s MAC and IP address as its source.
+/// Builds an ICMP error about a frame, with `sender`'s MAC and IP address as its source.
 fn error_of(sender: &Workload, about: &[u8]) -> Vec<u8> {
     let (address, kind) = if about[12..14] == [0x08, 0] {
         (mapped(sender.v4), (3, 1))

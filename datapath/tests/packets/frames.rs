@@ -213,7 +213,7 @@ pub(crate) fn solicitation(from: &Workload, source: [u8; 16], target: [u8; 16]) 
     icmp6((from.mac, mac), (source, group), 135, &body)
 }
 
-/// The advertisement that answers a solicitation that `asker` sent from `source`.
+/// The advertisement that answers a solicitation that `requester` sent from `source`.
 pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], requester: &Workload, source: [u8; 16]) -> Vec<u8> {
     let (mac, destination, flags) = if source == UNSPECIFIED {
         (ALL_NODES_MAC, ALL_NODES, 0x20)
@@ -225,7 +225,7 @@ pub(crate) fn advertisement(owner: &Workload, target: [u8; 16], requester: &Work
 }
 
 /// The ICMP error about `frame`, addressed to its sender. The source is `router`, or else the frame's destination.
-/// `says` is the type and code, and `rest` the header's second word.
+/// `type_code` is the type and code, and `rest` the header's second word.
 pub(crate) fn icmp_error(frame: &[u8], router: Option<Address>, type_code: (u8, u8), rest: u32) -> Vec<u8> {
     let (kind, code) = type_code;
     let (destination, source) = (frame[..6].try_into().unwrap(), frame[6..12].try_into().unwrap());

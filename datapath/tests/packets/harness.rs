@@ -242,8 +242,8 @@ impl Harness {
         Some(harness)
     }
 
-    /// Like [`Harness::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables those,
-    /// because they dominate the run time in an emulated guest.
+    /// Like [`Harness::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables
+    /// those, because they dominate the run time in an emulated guest.
     pub(crate) fn on_devices() -> Option<Self> {
         let mut harness = Self::new()?;
         if std::env::var_os("FABRIC_NO_DEVICES").is_some() {

@@ -1,6 +1,6 @@
 //! The daemon's configuration: its keys, defaults and error messages. Flags override the TOML file, which overrides the
-//! flags saved by `init` or `join` ([`SavedFlags`]). Nothing here inspects the host; [`resolve`] derives addresses from host
-//! properties that the caller passes in.
+//! flags saved by `init` or `join` ([`SavedFlags`]). Nothing here inspects the host; [`resolve`] derives addresses from
+//! host properties that the caller passes in.
 
 mod address;
 pub mod args;

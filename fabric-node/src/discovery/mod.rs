@@ -7,7 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `entry` | **start here**: keys and values in etcd |
-//! | `book` | the bounded address book built from the entries |
+//! | `address_book` | the bounded address book built from the entries |
 //! | `attempts` | server failover, backoff and error reporting |
 //! | `session` | the I/O with one server |
 

@@ -165,8 +165,8 @@ impl AddressRelease {
     }
 
     /// Asks the anchors for more signatures on some of the address claims in `weak`, and publishes the updated claims.
-    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`RELEASE_DELAY`], which exceeds the requests'
-    /// timeout.
+    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`RELEASE_DELAY`], which exceeds the
+    /// requests' timeout.
     async fn renew_witnesses(&mut self, local: &LocalEndpoints, mut weak: WeakClaims) -> Result<(), WriteError> {
         // Continue after the claims that the last scan tried, so that an unresponsive anchor cannot starve the others.
         let done = |(domain, published): &(DomainName, AddressClaim)| {
@@ -260,7 +260,8 @@ fn root(local: &LocalEndpoints, domain: &DomainName) -> Digest {
 }
 
 impl IdleClaims {
-    /// Records which address claims are unused now, and returns those that have been unused for at least [`RELEASE_DELAY`].
+    /// Records which address claims are unused now, and returns those that have been unused for at least
+    /// [`RELEASE_DELAY`].
     fn due<'a>(&mut self, unused: impl Iterator<Item = &'a ClaimId>, now: Instant) -> Vec<ClaimId> {
         let before = std::mem::take(&mut self.0);
         self.0 = unused

@@ -2,8 +2,8 @@
 //!
 //! The caller supplies the time.
 //!
-//! A job that is marked several times within [`DEBOUNCE`] runs once. A failed job is retried with exponential backoff up
-//! to [`RETRY_MAX`]. Marking it again skips the backoff, because the change may have fixed the cause.
+//! A job that is marked several times within [`DEBOUNCE`] runs once. A failed job is retried with exponential backoff
+//! up to [`RETRY_MAX`]. Marking it again skips the backoff, because the change may have fixed the cause.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

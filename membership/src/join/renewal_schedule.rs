@@ -293,7 +293,8 @@ mod tests {
         let rng = &mut StdRng::seed_from_u64(3);
         let (mut renewal, leaf) = (RenewalSchedule::default(), certificate(ISSUED));
         let anchor_connectivity = |connected, refusals| AnchorConnectivity { connected, refusals };
-        // Certificate rejections that occur while an anchor is connected do not count towards the `CUT_OFF_REFUSALS` limit.
+        // Certificate rejections that occur while an anchor is connected do not count towards the `CUT_OFF_REFUSALS`
+        // limit.
         assert_eq!(
             renewal.due(leaf, anchor_connectivity(true, 50), SPREAD, ISSUED, rng),
             None

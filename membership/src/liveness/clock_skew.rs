@@ -23,7 +23,8 @@ use crate::id::NodeId;
 const SKEW_MAX: Duration = Duration::from_secs(5);
 /// Samples with a longer round trip are too imprecise, and are discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// The interval between queries. `INITIAL_QUERY_INTERVAL` applies instead while there are fewer than `INITIAL_SAMPLES` samples.
+/// The interval between queries. `INITIAL_QUERY_INTERVAL` applies instead while there are fewer than `INITIAL_SAMPLES`
+/// samples.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
 const INITIAL_QUERY_INTERVAL: Duration = Duration::from_millis(500);
 const INITIAL_SAMPLES: usize = 3;

@@ -236,8 +236,9 @@ impl Mesh {
         Ok(())
     }
 
-    /// Disconnects peers whose handshake certificate was not signed by `roots`, the roots passed to [`Mesh::set_credentials`].
-    /// Peers in `vouched` stay connected, since they have a newer, trusted certificate for the same key.
+    /// Disconnects peers whose handshake certificate was not signed by `roots`, the roots passed to
+    /// [`Mesh::set_credentials`]. Peers in `vouched` stay connected, since they have a newer, trusted certificate for
+    /// the same key.
     pub(crate) fn recheck(&self, roots: &Roots, vouched: &BTreeSet<NodeId>) {
         let connections = self.0.table().connections();
         for (peer, connection) in connections {

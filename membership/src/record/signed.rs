@@ -214,7 +214,8 @@ impl<T: Content> Signed<T> {
         Ok(signed)
     }
 
-    /// Verifies a value from [`Self::decode_unverified`]: `key` must belong to its signer, and the signature must be valid.
+    /// Verifies a value from [`Self::decode_unverified`]: `key` must belong to its signer, and the signature must be
+    /// valid.
     pub fn check(&self, key: &VerifyingKey) -> Result<(), SignedError> {
         let signer = self.value().signer();
         let (signature, payload) = self.raw().split().ok_or(SignedError::Malformed)?;

@@ -221,7 +221,7 @@ impl Replica {
     }
 
     /// How many times an object or fact in `scope` has changed since this process started. Pass the number to
-    /// [`Self::touched`] later to learn what changed in between.
+    /// [`Self::changed_since`] later to learn what changed in between.
     #[must_use]
     pub fn changelog_position(&self, scope: &Scope) -> u64 {
         self.scopes.get(scope).map_or(0, |state| state.changelog.position())
@@ -233,8 +233,8 @@ impl Replica {
         self.change_count
     }
 
-    /// The keys of the objects and facts that changed since [`Self::moment`] returned `since`. `None` if the changelog
-    /// does not reach back that far.
+    /// The keys of the objects and facts that changed since [`Self::changelog_position`] returned `since`. `None` if
+    /// the changelog does not reach back that far.
     #[must_use]
     pub fn changed_since(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
         match self.scopes.get(scope) {

@@ -86,9 +86,9 @@ impl Replica {
     /// Applies a node's removal from the cluster: drops its facts, and its object writes with a counter above
     /// `removal.cut`. Later merges refuse both.
     ///
-    /// `past` holds the earlier versions of the objects that [`Self::invalidated_by`] returns. Such a version is restored
-    /// if only dropped writes had replaced it. The node's public key is kept to verify its remaining writes. Removing a
-    /// node again changes nothing.
+    /// `past` holds the earlier versions of the objects that [`Self::invalidated_by`] returns. Such a version is
+    /// restored if only dropped writes had replaced it. The node's public key is kept to verify its remaining writes.
+    /// Removing a node again changes nothing.
     pub fn remove(&mut self, removal: &Removal, past: &[Replaced]) -> Removed {
         let mut removed = Removed::default();
         self.keyring.insert(&removal.key);
@@ -136,8 +136,8 @@ impl Replica {
         std::iter::once(dropped).chain(back).collect()
     }
 
-    /// The past object versions to restore: those that the invalid versions in `void` replaced, directly or indirectly,
-    /// and that no valid version has replaced.
+    /// The past object versions to restore: those that the invalid versions in `invalidated` replaced, directly or
+    /// indirectly, and that no valid version has replaced.
     fn replaced_only_by(
         &self,
         scope: &Scope,

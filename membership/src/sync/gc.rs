@@ -18,8 +18,8 @@ use crate::record::{Digest, Intent};
 use crate::replica::gc::{self, GcPlanner, Seen};
 use crate::replica::{Change, Replica};
 
-/// Base interval between tombstone scans. It grows by this much per `MEMBERS_PER_INTERVAL` members, and jitter can double
-/// it.
+/// Base interval between tombstone scans. It grows by this much per `MEMBERS_PER_INTERVAL` members, and jitter can
+/// double it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const MEMBERS_PER_INTERVAL: usize = 50;
 

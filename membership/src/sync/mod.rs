@@ -190,8 +190,8 @@ pub struct Replicator {
     parallel_pulls: BTreeMap<Scope, ParallelPull>,
     write_limiter: WriteLimiter,
     response_limiter: ResponseLimiter,
-    /// Until when pulls are paused after exceeding the rate limit: per scope for objects (`paused_scopes`), per origin for
-    /// facts (`paused_origins`).
+    /// Until when pulls are paused after exceeding the rate limit: per scope for objects (`paused_scopes`), per origin
+    /// for facts (`paused_origins`).
     paused_scopes: BTreeMap<Scope, Duration>,
     paused_origins: BTreeMap<NodeId, Duration>,
     lost_facts: LostFacts,

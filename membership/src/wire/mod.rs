@@ -195,7 +195,7 @@ pub(crate) fn decode(frame: &[u8]) -> Result<Message, FrameError> {
     decode_as(frame, Versions::SUPPORTED)
 }
 
-/// Decodes a frame whose version is in `spoken`.
+/// Decodes a frame whose version is in `supported`.
 pub(crate) fn decode_as(frame: &[u8], supported: Versions) -> Result<Message, FrameError> {
     if frame.len() > FRAME_MAX {
         return Err(FrameError::TooLarge(frame.len()));

@@ -1,5 +1,5 @@
-//! The table of fact kinds. Record keys, incremental compilation and the `unknown-kinds` alarm follow from a kind's row.
-//! The membership layer has further kinds of its own.
+//! The table of fact kinds. Record keys, incremental compilation and the `unknown-kinds` alarm follow from a kind's
+//! row. The membership layer has further kinds of its own.
 
 use membership::id::Scope;
 use membership::record::Key;

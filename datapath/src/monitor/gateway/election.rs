@@ -1,4 +1,5 @@
-//! Chooses a gateway's active node from probe results. Time is counted in rounds, so a stalled daemon declares nobody dead.
+//! Chooses a gateway's active node from probe results. Time is counted in rounds, so a stalled daemon declares nobody
+//! dead.
 
 use std::cmp::Reverse;
 

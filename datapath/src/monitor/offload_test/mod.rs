@@ -12,7 +12,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `asker` | schedules tests and evaluates replies, without I/O |
+//! | `scheduler` | schedules tests and evaluates replies, without I/O |
 //! | `arrived` | which segments of a test arrived |
 //! | `frame` | frame encoding and decoding |
 //! | `wire` | the packet sockets |
@@ -26,8 +26,8 @@
 //! peer's daemon may be down or older, or have no VXLAN device.
 
 mod arrived;
-mod asker;
 mod frame;
+mod scheduler;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -38,8 +38,8 @@ use overlay::object::domain::Encapsulation;
 use tracing::{info, warn};
 
 use self::arrived::Arrived;
-use self::asker::{EgressPath, Failure, Scheduler};
 use self::frame::{Ends, Message, Nonce};
+use self::scheduler::{EgressPath, Failure, Scheduler};
 use self::wire::Sockets;
 use super::poll::HostState;
 use super::selftest::SelfTest;
@@ -139,8 +139,8 @@ impl OffloadTest {
     }
 }
 
-/// Reads the pending frames and passes answers to `asker`. Returns the peers' tests to answer: their addresses (ours
-/// first), nonce and received segments. Segments that arrive later are answered in the next tick.
+/// Reads the pending frames and passes answers to `scheduler`. Returns the peers' tests to answer: their addresses
+/// (ours first), nonce and received segments. Segments that arrive later are answered in the next tick.
 fn receive(
     wire: &mut Sockets,
     scheduler: &mut Scheduler,

@@ -48,7 +48,7 @@ impl fmt::Debug for Prober {
 }
 
 impl Prober {
-    /// Opens the maps that [`crate::Datapath::open`] pinned. Nothing is probed until [`Self::want`] is called.
+    /// Opens the maps that [`crate::Datapath::open`] pinned. Nothing is probed until [`Self::set_hosts`] is called.
     pub fn open(config: &Config) -> Result<Self, Error> {
         let pins = Pins::new(&config.bpffs, config.node);
         let map = MapData::from_pin(pins.map(PROBES)).and_then(Map::from_map_data);

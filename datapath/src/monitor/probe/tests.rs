@@ -85,7 +85,7 @@ impl Sim {
         }
     }
 
-    /// Advances the clock and runs one round. `fate` decides the outcome of each probe.
+    /// Advances the clock and runs one round. `outcome` decides the outcome of each probe.
     fn round(&mut self, after: Duration, mut outcome: impl FnMut(&Request) -> Fate) {
         self.now += after;
         let (due, later): (Vec<_>, Vec<_>) = self.on_the_way.drain(..).partition(|(at, ..)| *at <= self.now);

@@ -3,7 +3,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `dice` | the seeded RNG |
+//! | `rng` | the seeded RNG |
 //! | `hosts`, `plan`, `routes`, `rules`, `world` | random domains, compiled for this host |
 //! | `change` | random configuration changes |
 //! | `draft`, `tunnel` | packets, field by field |

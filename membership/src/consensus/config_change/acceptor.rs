@@ -78,8 +78,8 @@ pub struct AcceptorState {
 }
 
 impl AcceptorState {
-    /// Handles a request from `asker`. If the ledger changes, the caller must persist it before sending the reply. The
-    /// caller also applies `Learn` requests to the chain.
+    /// Handles a request from `proposer`. If the ledger changes, the caller must persist it before sending the reply.
+    /// The caller also applies `Learn` requests to the chain.
     pub fn handle(&mut self, chain: &Chain, signer: &dyn Signer, proposer: NodeId, request: &Request) -> Reply {
         let now = chain.current();
         let Some(version) = request.version() else {

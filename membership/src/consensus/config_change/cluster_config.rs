@@ -236,7 +236,7 @@ impl ClusterConfig {
         }
     }
 
-    /// Returns the configuration after `decree`, without checking signatures.
+    /// Returns the configuration after `change`, without checking signatures.
     pub fn apply(&self, change: &ConfigChange) -> Result<Self, InvalidChange> {
         let next = self.version.checked_add(1) == Some(change.version);
         if change.cluster != self.id || !next || change.previous != self.digest {
@@ -275,7 +275,7 @@ impl ClusterConfig {
         Ok(after)
     }
 
-    /// Whether `seal` is a current anchor's valid signature over this ballot and change.
+    /// Whether `accept` is a current anchor's valid signature over this ballot and change.
     #[must_use]
     pub fn is_valid_accept(&self, accept: &SignedAccept, ballot: super::Ballot, change: &ConfigChange) -> bool {
         self.verify_signature(accept, &payload(ballot, change))

@@ -120,7 +120,7 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// The ballot for proposer `by` in the round after `heard`, the highest ballot that it has seen.
+    /// The ballot for proposer `by` in the round after `highest`, the highest ballot that it has seen.
     #[must_use]
     pub fn above(highest: Option<Self>, by: NodeId) -> Self {
         let round = highest.map_or(1, |highest| highest.round.saturating_add(1));

@@ -144,7 +144,7 @@ impl Proposal {
         Some(self.request())
     }
 
-    /// Whether a quorum may have accepted `decree`. Anchors that promised without reporting it cannot be in that
+    /// Whether a quorum may have accepted `change`. Anchors that promised without reporting it cannot be in that
     /// quorum: they reject earlier ballots, and once a change is decided, all later ballots propose the same one.
     fn may_be_decided(
         &self,

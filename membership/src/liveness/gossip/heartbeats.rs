@@ -11,8 +11,8 @@ use super::filter::{Heartbeat, InvalidGossip};
 use super::pace::Pace;
 use crate::id::NodeId;
 
-/// How far a relayed heartbeat may exceed the node's own last one, plus `HEARTBEAT_LEAD_PER_SECOND` for each second since. A
-/// node increments its heartbeat with every round and every message.
+/// How far a relayed heartbeat may exceed the node's own last one, plus `HEARTBEAT_LEAD_PER_SECOND` for each second
+/// since. A node increments its heartbeat with every round and every message.
 const HEARTBEAT_LEAD_MAX: u64 = 1_000;
 const HEARTBEAT_LEAD_PER_SECOND: u64 = 200;
 /// How long an offence stays visible to operators.
@@ -238,7 +238,7 @@ mod tests {
         Instant::now()
     }
 
-    /// Node 0's validator, with members 1 to 3. Member 1 is connected and has sent its own heartbeat `said`.
+    /// Node 0's validator, with members 1 to 3. Member 1 is connected and has sent its own heartbeat `heartbeat`.
     fn validator(heartbeat: Heartbeat, now: Instant) -> HeartbeatValidator {
         let mut heartbeat_validator = HeartbeatValidator::default();
         heartbeat_validator.set_members((1..=3).map(node).collect());

@@ -9,7 +9,8 @@ use crate::record::signed::Signer as _;
 use crate::replica::*;
 use crate::sim::fixture::{Host, domain, stamp};
 
-/// A batch with one signed version of the test object, which claims to supersede the writes in `context_strategy` (node, counter).
+/// A batch with one signed version of the test object, which claims to supersede the writes in `context_strategy`
+/// (node, counter).
 fn version(writer: &Host, counter: u64, seen: &[(&Host, u64)]) -> Batch {
     let context = VersionVector(seen.iter().map(|(host, counter)| (host.id(), *counter)).collect());
     let intent = Intent {
@@ -56,8 +57,8 @@ fn counters(replica: &Replica, writer: &Host) -> BTreeSet<u64> {
 /// The writes that a version claims to supersede: the highest write counter for each of the three test nodes.
 type Context = [u64; 3];
 
-/// Signs one object version per entry of `context_strategy`, for each of three nodes. If a node's `rising` is set, each of its
-/// versions has seen all that its previous one had, as with an honest node.
+/// Signs one object version per entry of `context_strategy`, for each of three nodes. If a node's `rising` is set, each
+/// of its versions has seen all that its previous one had, as with an honest node.
 fn signed(contexts: &[Vec<Context>; 3], rising: [bool; 3]) -> Vec<Batch> {
     let hosts = [1, 2, 3].map(Host::new);
     let mut made = Vec::new();

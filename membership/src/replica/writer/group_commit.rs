@@ -162,7 +162,7 @@ mod tests {
     use crate::sim::fixture::{Host, domain, stamp, write};
     use crate::store::{Durable, Store};
 
-    /// Adds several batches of facts and of objects to the group `turn`, in each of two domains.
+    /// Adds several batches of facts and of objects to the group `commit`, in each of two domains.
     fn make(commit: &mut GroupCommit, replica: &Replica, host: &Host, text: &str) -> Vec<Authored> {
         let mut made = Vec::new();
         for name in ["a", "b", "c"] {

@@ -39,8 +39,8 @@ impl Membership {
         Ok(begin_release(&self.0.state, scope, key).await?)
     }
 
-    /// Asks the anchors to free a key after [`Self::begin_release`], and returns whether all did. Call it once no node can
-    /// still consider the key this node's, and retry until it returns true.
+    /// Asks the anchors to free a key after [`Self::begin_release`], and returns whether all did. Call it once no node
+    /// can still consider the key this node's, and retry until it returns true.
     pub async fn free(&self, scope: &Scope, key: &str) -> Result<bool, WriteError> {
         let (state, mesh) = (&self.0.state, &self.0.mesh);
         // Wait for the initial comparison with a peer: a restored disk may have release records for keys in use.

@@ -226,7 +226,8 @@ impl DataDir {
         self.write(CERTIFICATE, certificate)
     }
 
-    /// Writes a new node's files, `node.json` last. If `has_store` is set, the store comes from [`Self::temp_store_path`].
+    /// Writes a new node's files, `node.json` last. If `has_store` is set, the store comes from
+    /// [`Self::temp_store_path`].
     pub(crate) fn create_node(&self, files: &NodeFiles) -> Result<(), DataDirError> {
         self.write_key(KEY, &files.key)?;
         self.write(CERTIFICATE, &files.certificate)?;

@@ -7,7 +7,7 @@ use crate::record::{Dot, Intent, Key, VersionVector};
 use crate::sim::fixture::{Host, domain, stamp};
 use crate::sync::*;
 
-/// One version of an object, with `saw` as its context.
+/// One version of an object, with `context` as its context.
 fn version(writer: &Host, name: &str, counter: u64, context: VersionVector) -> Batch {
     let intent = Intent {
         scope: domain("red"),

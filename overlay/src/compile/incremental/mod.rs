@@ -6,8 +6,8 @@
 //! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops of routes are always included. A policy
 //! change affects no endpoint if the selectors stay the same.
 //!
-//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and [`IncrementalState::affected_part`]
-//! returns `None`. A full compile can rebuild all state kept here.
+//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and
+//! [`IncrementalState::affected_part`] returns `None`. A full compile can rebuild all state kept here.
 
 mod holdings;
 mod part;

@@ -34,7 +34,7 @@ pub(crate) struct CheckedPacket<'a> {
 }
 
 impl<'a> CheckedPacket<'a> {
-    /// Runs the martian, fragment and TCP flag checks. `everybody` is true for a broadcast or multicast frame.
+    /// Runs the martian, fragment and TCP flag checks. `is_bum` is true for a broadcast or multicast frame.
     pub(crate) fn check(
         memory: &HostState,
         domain: &'a Forwarding,

@@ -182,7 +182,7 @@ pub(crate) fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-/// Whether the addresses are invalid in a workload's packet (M1). `everybody` is true for a broadcast or multicast
+/// Whether the addresses are invalid in a workload's packet (M1). `is_bum` is true for a broadcast or multicast
 /// frame.
 pub(crate) fn is_martian(source: IpAddr, destination: IpAddr, is_bum: bool) -> bool {
     let group = match destination {

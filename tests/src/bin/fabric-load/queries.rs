@@ -1,4 +1,5 @@
-//! DNS queries, each from a new source port as a stub resolver sends them. `dnsperf` reuses a few ports, which spares a NAT.
+//! DNS queries, each from a new source port as a stub resolver sends them. `dnsperf` reuses a few ports, which spares a
+//! NAT.
 
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, UdpSocket};

@@ -62,8 +62,8 @@ pub struct ExpectedVersions {
 }
 
 impl Membership {
-    /// Like [`Self::write_intent`], but fails if an object in `precondition` has changed. This avoids overwriting a version that
-    /// arrived, from any node, after the caller's read.
+    /// Like [`Self::write_intent`], but fails if an object in `precondition` has changed. This avoids overwriting a
+    /// version that arrived, from any node, after the caller's read.
     pub async fn write_intent_if(
         &self,
         scope: Scope,

@@ -101,7 +101,7 @@ impl World {
         self.nodes[to].up && !cut && !self.stalled.contains_key(&to) && !self.are_separated_by_removal(from, to)
     }
 
-    /// Completes a dial. `stands` is whether it succeeded.
+    /// Completes a dial. `connected` is whether it succeeded.
     pub(super) fn dialled(&mut self, from: usize, to: usize, connected: bool) {
         let ids = [from, to].map(|node| self.nodes[node].id);
         let Some(mesh) = &mut self.dialers else { return };

@@ -16,7 +16,8 @@ use super::frame::Nonce;
 const INITIAL_DELAY: u32 = 3;
 /// Number of peers tested at the short interval when an egress path is new.
 const INITIAL_PEERS: u32 = 3;
-/// Ticks between two tests: `SHORT_INTERVAL` for the first peers and while a failure is suspected, otherwise `LONG_INTERVAL`.
+/// Ticks between two tests: `SHORT_INTERVAL` for the first peers and while a failure is suspected, otherwise
+/// `LONG_INTERVAL`.
 const SHORT_INTERVAL: u32 = 5;
 const LONG_INTERVAL: u32 = 600;
 /// Ticks to wait for the first reply, and then for the rest of it.
@@ -222,7 +223,7 @@ mod tests {
         [192, 0, 2, number].into()
     }
 
-    /// Runs `looks` ticks, with each peer replying as `answer` specifies. Returns the tick and peer of each test.
+    /// Runs `polls` ticks, with each peer replying as `answer` specifies. Returns the tick and peer of each test.
     fn run(
         scheduler: &mut Scheduler,
         polls: u32,
