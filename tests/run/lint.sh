@@ -80,5 +80,20 @@ run_promtool() (
 
 # It uses only idle CPU time, so that it does not disturb the tests beside it.
 run_clippy() {
-    chrt --idle 0 cargo clippy --workspace --all-targets --locked -- -D warnings
+    chrt --idle 0 cargo clippy --workspace --all-targets --locked -- -D warnings && clippy_ebpf && clippy_sdk
 }
+
+# The eBPF programs are checked for the host's target, because the toolchain that builds them may have no clippy.
+clippy_ebpf() {
+    RUSTC_BOOTSTRAP=1 chrt --idle 0 cargo clippy --manifest-path datapath/ebpf/Cargo.toml --bin fabric --locked \
+        --target-dir "${CARGO_TARGET_DIR:-target}/ebpf-clippy" -- -D warnings
+}
+
+# The Rust SDK of ABI 2, in the project that `fabricctl function new` creates.
+clippy_sdk() (
+    project=$(mktemp -d) || return
+    trap 'rm -rf "$project"' EXIT
+    cp datapath/sdk/abi2/{fabric.rs,template/main.rs} "$project"
+    clippy-driver --edition 2024 --crate-type lib --emit metadata --out-dir "$project" -D warnings \
+        -D clippy::undocumented_unsafe_blocks "$project/main.rs"
+)

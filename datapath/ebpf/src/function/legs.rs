@@ -96,7 +96,7 @@ pub fn next(leg: &mut Leg) -> Option<&'static mut Step> {
         bit ^= bit >> 1;
     }
     // eBPF has no bit scan. This is a lookup by the de Bruijn sequence 0b0001_1101.
-    let step = at(leg, 0x3457_2610 >> (bit * 0x1d >> 3 & 0x1c) & 7);
+    let step = at(leg, 0x3457_2610 >> ((bit * 0x1d) >> 3 & 0x1c) & 7);
     leg.word &= !bit;
     step
 }
