@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod audit;
+#[expect(clippy::manual_is_multiple_of, reason = "the file predates the check")]
 pub(crate) mod entry;
 pub(crate) mod fields;
 pub(crate) mod headers;
@@ -13,4 +14,5 @@ pub(crate) mod packet;
 pub(crate) mod tail_call;
 pub(crate) mod verdict;
 pub(crate) mod walk;
+#[expect(clippy::manual_is_multiple_of, reason = "the file predates the check")]
 pub(crate) mod words;

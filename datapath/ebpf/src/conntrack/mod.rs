@@ -3,10 +3,12 @@
 pub(crate) mod connection;
 pub(crate) mod events;
 pub(crate) mod expectation;
+#[expect(clippy::missing_transmute_annotations, reason = "the file predates the check")]
 pub(crate) mod flow;
 pub(crate) mod fragment;
 pub(crate) mod limit;
 pub(crate) mod policy;
 pub(crate) mod quota;
+#[expect(clippy::unnecessary_cast, reason = "the file predates the check")]
 pub(crate) mod seal;
 pub(crate) mod tracking;

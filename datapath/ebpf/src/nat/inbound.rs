@@ -105,6 +105,7 @@ pub fn steer(walk: &mut Walk) -> Result<(), Reason> {
 /// The source must be routed to the gateway; for an ICMP error that is the quoted peer, because a router on the path may have any
 /// address. Only gateway nodes may send packets that have no translation here, and only they take returned ones.
 #[inline(never)]
+#[expect(clippy::manual_contains, reason = "`contains` is written for SIMD, which BPF lacks")]
 fn check_source(walk: &Walk, segment: &Segment) -> Result<(), Reason> {
     let (source, v4) = (&walk.nat.subject.source, walk.ip.v4());
     let outside = route::lookup(segment.router, source, v4).is_some_and(|route| route.kind == ROUTE_GATEWAY);

@@ -200,7 +200,7 @@ impl Chain {
                                 .or_insert_with(|| branch.extended(config, candidate)),
                         ),
                         Err(_) if self.refused.len() < REFUSED_MAX => {
-                            drop(self.refused.insert(change_digest(candidate)))
+                            self.refused.insert(change_digest(candidate));
                         }
                         Err(_) => {}
                     }
