@@ -98,3 +98,34 @@ fn redact_other_domains(json: &mut Value, author: &Author) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use membership::pki::Role;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn conditions_do_not_name_other_domains_to_a_user_with_a_role() {
+        let role = Role {
+            edits: true,
+            domains: ["red".parse().unwrap()].into(),
+        };
+        let author = Author::Restricted("alice".parse().unwrap(), role);
+        for (reason, message, is_shown) in [
+            ("VniConflict", "VNI 7 belongs to network blue/lan", false),
+            ("AddressConflict", "203.0.113.1/32 belongs to Gateway blue/out", false),
+            (
+                "PortWaiting",
+                "the interface tap0 is already attached as blue/web",
+                false,
+            ),
+            ("NoNetwork", "there is no network lan", true),
+        ] {
+            let mut body = json!([{"domain": "red", "conditions": [{"reason": reason, "message": message}]}]);
+            redact_other_domains(&mut body, &author);
+            assert_eq!(body.to_string().contains(message), is_shown, "{body}");
+        }
+    }
+}
