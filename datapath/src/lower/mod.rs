@@ -13,7 +13,7 @@ pub(crate) mod routes;
 mod rules;
 #[cfg(test)]
 pub(crate) mod sim;
-mod stations;
+mod fdb;
 pub(crate) mod steps;
 #[cfg(test)]
 mod tests;
@@ -107,7 +107,7 @@ fn lower_with(wanted: &Forwarding, mut inputs: Inputs<'_>, bits: &groups::GroupB
         tables.segments.insert(segment.vni.get(), value);
     }
     lower_ports(wanted, &inputs, &mut tables);
-    stations::lower(wanted, &inputs, bits, &mut tables);
+    fdb::lower(wanted, &inputs, bits, &mut tables);
     tables
 }
 

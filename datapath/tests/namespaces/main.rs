@@ -3,7 +3,7 @@
 
 mod bench;
 mod calls;
-mod carried;
+mod flooding;
 mod device;
 mod functions;
 mod interface;
@@ -21,8 +21,8 @@ mod reach;
 mod ready;
 mod routing;
 mod scale;
-mod streams;
-mod succession;
+mod offload_test;
+mod hitless_upgrade;
 mod survival;
 mod tap;
 mod uplinks;

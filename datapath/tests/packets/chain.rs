@@ -6,7 +6,7 @@ use aya::{Ebpf, EbpfLoader, Pod};
 use datapath::object::{self, FUNCTIONS};
 use datapath_common::{Domain, FUNCTION_OPEN, Function, Reason, mapped, slot};
 
-use crate::book::{
+use crate::fixtures::{
     self, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, DENIED, DENIED_DOMAIN, MTU, RED, RED_DOMAIN, VM, WEB, Workload,
 };
 use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
@@ -301,7 +301,7 @@ fn no_return_value_bypasses_policy() {
     let (mut garbage, mut count) = (TestFunction::new("garbage"), TestFunction::new("count"));
     let chain = install_chain(&mut harness, 0, &[(&count, FUNCTION_OPEN), (&garbage, FUNCTION_OPEN)]);
     let (leaves, arrives) = (udp4(&WEB, &API), IN(DENIED).by_b(&udp4(&DB, &API)));
-    harness.port(Some(book::port(DENIED, DENIED_DOMAIN)));
+    harness.port(Some(fixtures::port(DENIED, DENIED_DOMAIN)));
     set_chains(&mut harness, DENIED_DOMAIN, 0, chain, chain);
     for (answer, _) in return_values() {
         garbage.set_return_value(answer);
@@ -320,7 +320,7 @@ fn no_return_value_bypasses_policy() {
     assert_eq!(count.seen().packets, 0, "denied packets reach no function");
     // A cached flow is denied after a policy change.
     garbage.set_return_value(0);
-    harness.port(Some(book::port(RED, RED_DOMAIN)));
+    harness.port(Some(fixtures::port(RED, RED_DOMAIN)));
     set_chains(&mut harness, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, chain, chain);
     harness.table_cached(
         "from_endpoint",
@@ -383,7 +383,7 @@ fn functions_do_not_see_other_domains_packets() {
     set_chains(&mut harness, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, chain, chain);
     let frame = udp4(&WEB, &API);
     harness.station(BLUE, WEB);
-    harness.port(Some(book::port(BLUE, BLUE_DOMAIN)));
+    harness.port(Some(fixtures::port(BLUE, BLUE_DOMAIN)));
     assert!(matches!(fate(&harness, "from_endpoint", &frame), Fate::Redirected(..)));
     assert_eq!(
         fate(&harness, "from_endpoint", &udp4(&API, &WEB)),
@@ -396,8 +396,8 @@ fn functions_do_not_see_other_domains_packets() {
 #[test]
 fn flooded_frames_pass_each_hook_once() {
     let Some(mut harness) = Harness::new() else { return };
-    let members = [&WEB, &API, &VM].map(book::member);
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members);
+    let members = [&WEB, &API, &VM].map(fixtures::member);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members);
     let (mut count, refuse) = (TestFunction::new("count"), TestFunction::new("drop"));
     let counts = install_chain(&mut harness, 0, &[(&count, 0)]);
     let refuses = install_chain(&mut harness, 8, &[(&refuse, 0)]);
@@ -495,7 +495,7 @@ fn packet_hook_runs_once_on_fast_and_slow_path() {
         mtu: 1000,
         ..crate::harness::peer_b4()
     };
-    harness.peer(book::HOST_B, narrow);
+    harness.peer(fixtures::HOST_B, narrow);
     assert!(matches!(
         fate(&harness, "from_endpoint", &long),
         Fate::Answered(Reason::Mtu, _)

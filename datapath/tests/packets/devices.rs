@@ -21,7 +21,7 @@ use aya::programs::tc::{SchedClassifier, SchedClassifierLink, TcAttachType, qdis
 use datapath_common::{Flow, FlowKey, Trace};
 use nix::libc;
 
-use crate::book::{self, API, VM, WEB};
+use crate::fixtures::{self, API, VM, WEB};
 use crate::capture::Capture;
 use crate::fate::{Drops, Fate, PASSED, REDIRECTED};
 use crate::harness::{Harness, NO_TRACE};
@@ -42,7 +42,7 @@ const ENTRY_PATHS: [EntryPath; 5] = [
     EntryPath::Tap(64),
     EntryPath::Tap(128),
 ];
-/// The veths: name, ifindex in `book.rs`, and the MAC address of the workload behind it.
+/// The veths: name, ifindex in `fixtures.rs`, and the MAC address of the workload behind it.
 const VETHS: [(&str, u32, [u8; 6]); 5] = [
     ("web", WEB.ifindex, WEB.mac),
     ("api", API.ifindex, API.mac),
@@ -333,7 +333,7 @@ impl Harness {
         devices.check(self, hook, what, frame, expected);
     }
 
-    /// Maps a workload's ifindex in `book.rs` to the real one.
+    /// Maps a workload's ifindex in `fixtures.rs` to the real one.
     pub(crate) fn workload_interface(&self, ifindex: u32) -> u32 {
         let at = VETHS
             .iter()
@@ -344,10 +344,10 @@ impl Harness {
         }
     }
 
-    /// Maps the underlay's ifindex in `book.rs` to the real one.
+    /// Maps the underlay's ifindex in `fixtures.rs` to the real one.
     pub(crate) fn underlay_interface(&self, ifindex: u32) -> u32 {
         match &self.devices {
-            Some(devices) if ifindex == book::LOOPBACK => devices.veths[VETHS.len() - 1].0,
+            Some(devices) if ifindex == fixtures::LOOPBACK => devices.veths[VETHS.len() - 1].0,
             _ => ifindex,
         }
     }
@@ -356,7 +356,7 @@ impl Harness {
     pub(crate) fn web_ifindexes(&self) -> Vec<u32> {
         let devices = self.devices.iter();
         let others = devices.flat_map(|devices| [devices.veths[0].0, devices.taps[0].0]);
-        std::iter::once(book::LOOPBACK).chain(others).collect()
+        std::iter::once(fixtures::LOOPBACK).chain(others).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use datapath_common::{LIMIT_RELATED, Neighbour, Reason, mapped};
 
-use crate::book::{API, DB, RED, RED_DOMAIN, UNREACHABLE, WEB, Workload};
+use crate::fixtures::{API, DB, RED, RED_DOMAIN, UNREACHABLE, WEB, Workload};
 use crate::fate::{Fate, dropped, other_family, to_namespace};
 use crate::frames::{Tunnel, icmp_error, udp4, udp6};
 use crate::harness::{Context, Harness};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use datapath_common::Reason;
 
-use crate::book;
+use crate::fixtures;
 use crate::frames::icmp_error;
 use crate::harness::{Context, Harness, supports_decap_l3};
 
@@ -63,7 +63,7 @@ impl Harness {
                     "{what}: the trace"
                 );
                 if verdict == REDIRECTED {
-                    assert_eq!(mark, book::MARK, "{what}: an error to a workload must be marked");
+                    assert_eq!(mark, fixtures::MARK, "{what}: an error to a workload must be marked");
                     return Fate::Answered(reason, out);
                 }
                 return Fate::Dropped(reason, key.0, key.1);
@@ -112,7 +112,7 @@ pub(crate) fn other_family(frame: &[u8]) -> Fate {
 
 /// Dropped and counted for `WEB` in red.
 pub(crate) fn dropped(reason: Reason) -> Fate {
-    Fate::Dropped(reason, book::RED_DOMAIN, book::WEB.endpoint)
+    Fate::Dropped(reason, fixtures::RED_DOMAIN, fixtures::WEB.endpoint)
 }
 
 /// Delivered into a namespace by `bpf_redirect_peer`, which needs no mark.
@@ -122,7 +122,7 @@ pub(crate) fn to_namespace(frame: &[u8]) -> Fate {
 
 /// Sent out of the host side of a link, where `to_endpoint` requires the mark.
 pub(crate) fn to_host_side(frame: &[u8]) -> Fate {
-    Fate::Redirected(frame.to_vec(), book::MARK)
+    Fate::Redirected(frame.to_vec(), fixtures::MARK)
 }
 
 /// Dropped as too large, with an ICMP error that reports `mtu` and comes from the destination's address.

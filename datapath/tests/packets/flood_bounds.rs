@@ -3,7 +3,7 @@
 use datapath_common::{LIMIT_BROADCAST, Reason, Rule};
 use etherparse::ArpOperation;
 
-use crate::book::{
+use crate::fixtures::{
     self, ALL_NODES, API, BROADCAST, DB, HOST_B, HOST_C_V4, RED, RED_DOMAIN, UNASSIGNED, UNSPECIFIED, VM, WEB,
     Workload, member, member_host,
 };
@@ -33,7 +33,7 @@ fn flooding_applies_egress_and_ingress_rules() {
         member(&VM),
         member_host(HOST_B),
     ];
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &set);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &set);
     set_rules(&mut harness, &[ALLOW], &[Rule { subject: 65, ..DENY }, ALLOW]);
     let (outcome, _, drops) = send(&harness, "from_endpoint", "one receiver denies", &udp4(&WEB, &MDNS));
     assert_eq!(
@@ -191,7 +191,7 @@ fn tunnelled_bum_frames_reach_only_local_workloads() {
         ("congested", marked.by_b(&udp4(&DB, &MDNS)), Reason::Ecn),
         (
             "from another host's MAC address",
-            Tunnel::inbound(RED).over4(HOST_C_V4, book::HERE_V4, &udp4(&DB, &MDNS)),
+            Tunnel::inbound(RED).over4(HOST_C_V4, fixtures::HERE_V4, &udp4(&DB, &MDNS)),
             Reason::WrongVtep,
         ),
         (
@@ -229,7 +229,7 @@ fn tunnelled_bum_frames_reach_only_local_workloads() {
     expect_from_tunnel(
         &harness,
         "to an endpoint on another host",
-        &udp4(&DB, &book::UNREACHABLE),
+        &udp4(&DB, &fixtures::UNREACHABLE),
         Outcome::Dropped(Reason::NotHere),
     );
 }

@@ -2,7 +2,7 @@
 
 use datapath_common::{FLOW_FLOOD, Peer, Reason, SEGMENT_FLOOD, Segment, mapped};
 
-use crate::book::{
+use crate::fixtures::{
     self, ALL_NODES, ALL_NODES_MAC, API, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_B, HOST_B_V4, HOST_C, MTU, RED,
     RED_DOMAIN, UNSPECIFIED, VM, WEB, Workload, member, member_host,
 };
@@ -31,15 +31,15 @@ pub(crate) fn members() -> [datapath_common::FloodTarget; 5] {
 
 pub(crate) fn flood_harness() -> Option<Harness> {
     let mut harness = Harness::new()?;
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[..4]);
-    harness.set_flood_targets(DENIED, book::segment(DENIED_DOMAIN), &members()[..4]);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members()[..4]);
+    harness.set_flood_targets(DENIED, fixtures::segment(DENIED_DOMAIN), &members()[..4]);
     Some(harness)
 }
 
 pub(crate) fn enable_flooding(harness: &mut Harness) {
     let segment = Segment {
         flags: SEGMENT_FLOOD,
-        ..book::segment(RED_DOMAIN)
+        ..fixtures::segment(RED_DOMAIN)
     };
     harness.set_flood_targets(RED, segment, &members()[..4]);
 }
@@ -163,7 +163,7 @@ fn bum_frames_reach_all_other_members() {
 #[test]
 fn flooded_copies_are_unmodified() {
     let Some(mut harness) = flood_harness() else { return };
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members());
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members());
     harness.peer(HOST_C, peer_b6());
     let sniffer = Sniffer::new();
     let mark = b"a frame of which there are copies".as_slice();
@@ -190,7 +190,7 @@ fn flooded_copies_are_unmodified() {
 #[test]
 fn flooding_reaches_ipv4_and_ipv6_peers() {
     let Some(mut harness) = flood_harness() else { return };
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members());
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members());
     let (outcome, _, drops) = send(&harness, "from_endpoint", "one without a route", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
@@ -205,7 +205,7 @@ fn flooding_reaches_ipv4_and_ipv6_peers() {
         let (outcome, out, drops) = send(&harness, "from_endpoint", what, &frame);
         assert_eq!((outcome, drops), (Outcome::Copies(ALL | 0b1_0000), vec![]), "{what}");
         let sent = Tunnel {
-            link: (book::HERE_MAC, book::NEXT_HOP_MAC),
+            link: (fixtures::HERE_MAC, fixtures::NEXT_HOP_MAC),
             port: u16::from_be_bytes([out[54], out[55]]),
             flow_label: u32::from_be_bytes([0, out[15] & 0xf, out[16], out[17]]),
             ..Tunnel::inbound(RED)
@@ -213,7 +213,7 @@ fn flooding_reaches_ipv4_and_ipv6_peers() {
         assert!(sent.port >= 49152);
         assert_eq!(
             out,
-            sent.over6(book::HERE_V6, book::HOST_B_V6, &frame),
+            sent.over6(fixtures::HERE_V6, fixtures::HOST_B_V6, &frame),
             "{what}: the last copy is host C's"
         );
     }
@@ -319,14 +319,14 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
         (Outcome::Copies(HERE), vec![(WEB.endpoint, Reason::Mtu)])
     );
 
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[..1]);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members()[..1]);
     expect(
         &harness,
         "alone",
         &udp4(&WEB, &MDNS),
         Outcome::Dropped(Reason::Multicast),
     );
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &members()[4..]);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members()[4..]);
     let (outcome, _, drops) = send(&harness, "from_endpoint", "without a route", &udp4(&WEB, &MDNS));
     assert_eq!(
         (outcome, drops),
@@ -335,7 +335,7 @@ fn invalid_or_undeliverable_bum_frames_are_dropped() {
             vec![(WEB.endpoint, Reason::NoRoute)]
         )
     );
-    harness.segment(RED, book::segment(RED_DOMAIN));
+    harness.segment(RED, fixtures::segment(RED_DOMAIN));
     expect(
         &harness,
         "without a set",

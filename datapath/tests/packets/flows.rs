@@ -2,7 +2,7 @@
 
 use datapath_common::{ConnectionKey, FLOW_ENCAPSULATE, Flow, Peer, Reason, Station, StationKey, TELL, mapped, slot};
 
-use crate::book::{self, API, DB, HERE_V4, HOST_C_V4, MTU, RED, RED_DOMAIN, UNREACHABLE, VM, WEB, Workload};
+use crate::fixtures::{self, API, DB, HERE_V4, HOST_C_V4, MTU, RED, RED_DOMAIN, UNREACHABLE, VM, WEB, Workload};
 use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
 use crate::frames::{CE, ECT_0, Tunnel, echo4, echo6, ip4, sctp4, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness, peer_b4, peer_b6};
@@ -91,7 +91,7 @@ fn second_packet_into_tunnel_takes_fast_path() {
     };
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
         harness.clear_flows();
-        harness.peer(book::HOST_B, peer);
+        harness.peer(fixtures::HOST_B, peer);
         let mut sent = Vec::new();
         for fast in [0, 1] {
             let outcome = harness.fate("from_endpoint", what, &udp4(&WEB, &DB), Context::default());
@@ -101,14 +101,14 @@ fn second_packet_into_tunnel_takes_fast_path() {
             let trace = harness.trace();
             assert_eq!(
                 (trace.fast, trace.flags & FLOW_ENCAPSULATE, trace.peer, trace.vni),
-                (fast, FLOW_ENCAPSULATE, book::HOST_B, RED),
+                (fast, FLOW_ENCAPSULATE, fixtures::HOST_B, RED),
                 "{what}"
             );
             assert_eq!(frame.len(), udp4(&WEB, &DB).len() + overhead);
             sent.push(frame);
         }
         assert_eq!(sent[0], sent[1], "{what}: both paths produce the same frame");
-        harness.peer(book::HOST_B, Peer { ifindex: 0, ..peer });
+        harness.peer(fixtures::HOST_B, Peer { ifindex: 0, ..peer });
         harness.table(
             "from_endpoint",
             vec![("the route is gone", udp4(&WEB, &DB), dropped(Reason::NoRoute))],
@@ -164,7 +164,7 @@ fn special_and_dropped_packets_are_not_cached() {
         vec![
             (
                 "a drop",
-                udp4(&WEB, &book::UNASSIGNED),
+                udp4(&WEB, &fixtures::UNASSIGNED),
                 dropped(Reason::UnknownDestination),
             ),
             (
@@ -223,7 +223,7 @@ fn similar_packet_does_not_match_cached_flow() {
             ),
             (
                 "to nobody's MAC",
-                udp4(&WEB, &other(book::UNASSIGNED)),
+                udp4(&WEB, &other(fixtures::UNASSIGNED)),
                 dropped(Reason::UnknownDestination),
             ),
             (
@@ -249,7 +249,7 @@ fn similar_packet_does_not_match_cached_flow() {
             ),
             (
                 "from an unknown host",
-                IN(RED).over4(book::STRANGER_V4, HERE_V4, &inner),
+                IN(RED).over4(fixtures::STRANGER_V4, HERE_V4, &inner),
                 Fate::Dropped(Reason::UnknownVtep, 0, 0),
             ),
             (
@@ -375,7 +375,7 @@ fn cached_flow_follows_moved_fdb_entry() {
     };
     let slot = slot::station(RED, API.mac);
     let there = Station {
-        peer: book::HOST_B,
+        peer: fixtures::HOST_B,
         ifindex: 0,
         endpoint: 0,
         flags: 0,
@@ -390,5 +390,5 @@ fn cached_flow_follows_moved_fdb_entry() {
         panic!("{outcome:?}")
     };
     assert_eq!(sent.len(), frame.len() + 50);
-    assert_eq!((harness.trace().fast, harness.trace().peer), (0, book::HOST_B));
+    assert_eq!((harness.trace().fast, harness.trace().peer), (0, fixtures::HOST_B));
 }

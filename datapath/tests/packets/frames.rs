@@ -7,7 +7,7 @@ use etherparse::{
     VlanId,
 };
 
-use crate::book::{
+use crate::fixtures::{
     ALL_NODES, ALL_NODES_MAC, HERE_MAC, HERE_V4, HERE_V6, NEXT_HOP_MAC, UNSPECIFIED, VXLAN, Workload, solicited,
 };
 
@@ -320,7 +320,7 @@ impl CustomTunnel<'_> {
 
     /// Encapsulates `inner` from host B to this host over IPv4.
     pub(crate) fn by_b(self, inner: &[u8]) -> Vec<u8> {
-        self.over4(crate::book::HOST_B_V4, HERE_V4, inner)
+        self.over4(crate::fixtures::HOST_B_V4, HERE_V4, inner)
     }
 }
 
@@ -416,12 +416,12 @@ impl Tunnel {
 
     /// Encapsulates `inner` from host B to this host over IPv4.
     pub(crate) fn by_b(self, inner: &[u8]) -> Vec<u8> {
-        self.over4(crate::book::HOST_B_V4, HERE_V4, inner)
+        self.over4(crate::fixtures::HOST_B_V4, HERE_V4, inner)
     }
 
     /// Encapsulates `inner` from host B to this host over IPv6.
     pub(crate) fn by_b6(self, inner: &[u8]) -> Vec<u8> {
-        self.over6(crate::book::HOST_B_V6, HERE_V6, inner)
+        self.over6(crate::fixtures::HOST_B_V6, HERE_V6, inner)
     }
 }
 
@@ -449,6 +449,6 @@ pub(crate) fn routed(frame: &[u8], to: &Workload) -> Vec<u8> {
     };
     let mut frame = with_ttl(frame, ttl - 1);
     frame[..6].copy_from_slice(&to.mac);
-    frame[6..12].copy_from_slice(&crate::book::ROUTER_MAC);
+    frame[6..12].copy_from_slice(&crate::fixtures::ROUTER_MAC);
     frame
 }

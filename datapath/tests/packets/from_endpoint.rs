@@ -2,7 +2,7 @@
 
 use datapath_common::{Port, Reason, Settings};
 
-use crate::book::{
+use crate::fixtures::{
     self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BLUE_ONLY, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_SIDE, MTU, RED,
     RED_DOMAIN, UNASSIGNED, UNREACHABLE, UNSPECIFIED, UNUSED_VNI, VM, WEB, Workload, link_local,
 };
@@ -56,7 +56,7 @@ fn addresses_are_resolved_per_segment() {
         return;
     };
     harness.station(BLUE, WEB);
-    harness.port(Some(book::port(BLUE, BLUE_DOMAIN)));
+    harness.port(Some(fixtures::port(BLUE, BLUE_DOMAIN)));
     let nowhere = |reason| Fate::Dropped(reason, BLUE_DOMAIN, WEB.endpoint);
     harness.table(
         "from_endpoint",
@@ -143,7 +143,7 @@ fn spoofed_sources_are_dropped() {
                 "no address, a listener report",
                 icmp6(
                     (WEB.mac, [0x33, 0x33, 0, 0, 0, 0x16]),
-                    (UNSPECIFIED, book::ALL_NODES),
+                    (UNSPECIFIED, fixtures::ALL_NODES),
                     143,
                     &[0; 4],
                 ),
@@ -151,7 +151,7 @@ fn spoofed_sources_are_dropped() {
             ),
             (
                 "no address, an echo request to all",
-                icmp6((WEB.mac, ALL_NODES_MAC), (UNSPECIFIED, book::ALL_NODES), 128, &[0; 4]),
+                icmp6((WEB.mac, ALL_NODES_MAC), (UNSPECIFIED, fixtures::ALL_NODES), 128, &[0; 4]),
                 dropped(Reason::SourceAddress),
             ),
         ],
@@ -167,13 +167,13 @@ fn invalid_destinations_are_dropped() {
     let all = Workload {
         mac: BROADCAST,
         v4: [255; 4],
-        v6: book::ALL_NODES,
+        v6: fixtures::ALL_NODES,
         ..API
     };
     let group = Workload {
         mac: ALL_NODES_MAC,
         v4: [224, 0, 0, 1],
-        v6: book::ALL_NODES,
+        v6: fixtures::ALL_NODES,
         ..API
     };
     harness.table(
@@ -231,7 +231,7 @@ fn invalid_destinations_are_dropped() {
     );
     harness.port(Some(Port {
         host_mac: [0; 6],
-        ..book::port(RED, RED_DOMAIN)
+        ..fixtures::port(RED, RED_DOMAIN)
     }));
     let zero = Workload { mac: [0; 6], ..API };
     harness.table(
@@ -249,7 +249,7 @@ fn default_deny_and_missing_entries_drop_packets() {
     let Some(mut harness) = Harness::on_devices() else {
         return;
     };
-    harness.port(Some(book::port(DENIED, DENIED_DOMAIN)));
+    harness.port(Some(fixtures::port(DENIED, DENIED_DOMAIN)));
     let denied = |reason| Fate::Dropped(reason, DENIED_DOMAIN, WEB.endpoint);
     harness.table(
         "from_endpoint",
@@ -267,7 +267,7 @@ fn default_deny_and_missing_entries_drop_packets() {
             ),
         ],
     );
-    harness.port(Some(book::port(UNUSED_VNI, RED_DOMAIN)));
+    harness.port(Some(fixtures::port(UNUSED_VNI, RED_DOMAIN)));
     harness.table(
         "from_endpoint",
         vec![("its segment is gone", udp4(&WEB, &API), dropped(Reason::UnknownVni))],
@@ -318,7 +318,7 @@ fn segment_mtu_is_enforced() {
     assert_eq!(outcome, too_big(&large));
     harness.settings(Settings {
         mark: 7,
-        ..book::settings()
+        ..fixtures::settings()
     });
     let outcome = harness.fate(
         "from_endpoint",

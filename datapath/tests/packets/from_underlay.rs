@@ -2,7 +2,7 @@
 
 use datapath_common::{Reason, Settings};
 
-use crate::book::{
+use crate::fixtures::{
     self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, DENIED, DENIED_DOMAIN, HERE_V4, HERE_V6, HOST_B_V6,
     HOST_C_V4, RED, RED_DOMAIN, STRANGER_V4, STRANGER_V6, UNASSIGNED, UNREACHABLE, UNUSED_VNI, VM, WEB, Workload,
 };
@@ -65,7 +65,7 @@ fn mixed_ip_versions_work_without_decap_l3() {
     };
     harness.settings(Settings {
         kernel: 0,
-        ..book::settings()
+        ..fixtures::settings()
     });
     let (four, six) = (udp4(&DB, &API), udp6(&DB, &API));
     let short = udp4_ports(&DB, &API, (1, 2), b"x");
@@ -101,7 +101,7 @@ fn non_tunnel_traffic_passes_to_the_host() {
     };
     let inner = udp4(&DB, &API);
     let host_b = Workload {
-        v4: book::HOST_B_V4,
+        v4: fixtures::HOST_B_V4,
         v6: HOST_B_V6,
         ..DB
     };
@@ -137,7 +137,7 @@ fn non_tunnel_traffic_passes_to_the_host() {
             ),
             (
                 "another address",
-                IN(RED).over4(book::HOST_B_V4, [192, 0, 2, 77], &inner),
+                IN(RED).over4(fixtures::HOST_B_V4, [192, 0, 2, 77], &inner),
                 Fate::Passed,
             ),
             (
@@ -168,7 +168,7 @@ fn non_tunnel_traffic_passes_to_the_host() {
     harness.settings(Settings {
         ipv4: [0; 16],
         ipv6: [0; 16],
-        ..book::settings()
+        ..fixtures::settings()
     });
     harness.table(
         "from_underlay",
@@ -258,7 +258,7 @@ fn invalid_inner_frames_are_dropped() {
     };
     let group = Workload {
         mac: ALL_NODES_MAC,
-        v6: book::ALL_NODES,
+        v6: fixtures::ALL_NODES,
         ..API
     };
     let to_api = |reason| Fate::Dropped(reason, RED_DOMAIN, API.endpoint);
@@ -412,7 +412,7 @@ fn removed_vtep_address_is_rejected() {
     let Some(mut harness) = Harness::on_devices() else {
         return;
     };
-    harness.remove_vtep(datapath_common::mapped(book::HOST_B_V4));
+    harness.remove_vtep(datapath_common::mapped(fixtures::HOST_B_V4));
     let inner = udp4(&DB, &API);
     harness.table(
         "from_underlay",

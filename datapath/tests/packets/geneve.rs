@@ -2,7 +2,7 @@
 
 use datapath_common::{Peer, Reason, SEGMENT_GENEVE, Segment, slot};
 
-use crate::book::{
+use crate::fixtures::{
     self, API, DB, GENEVE, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, NEXT_HOP_MAC, RED, RED_DOMAIN, WEB,
 };
 use crate::fate::{Fate, other_family, to_namespace};
@@ -15,7 +15,7 @@ fn geneve_harness(of: Option<Harness>) -> Option<Harness> {
     let mut harness = of?;
     let segment = Segment {
         flags: SEGMENT_GENEVE,
-        ..book::segment(RED_DOMAIN)
+        ..fixtures::segment(RED_DOMAIN)
     };
     harness.segment(RED, segment);
     harness.bump_generation(slot::domain(RED_DOMAIN));
@@ -201,7 +201,7 @@ fn segment_accepts_only_its_own_encapsulation() {
         "from_underlay",
         vec![("VXLAN of the same flow", vxlan.clone(), unknown_vni.clone())],
     );
-    harness.segment(RED, book::segment(RED_DOMAIN));
+    harness.segment(RED, fixtures::segment(RED_DOMAIN));
     harness.bump_generation(slot::domain(RED_DOMAIN));
     harness.table_cached("from_underlay", vec![("VXLAN", vxlan, to_namespace(&inner))]);
     harness.table("from_underlay", vec![("Geneve of the same flow", geneve, unknown_vni)]);

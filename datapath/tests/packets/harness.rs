@@ -1,4 +1,4 @@
-//! The packet test harness: the eBPF programs loaded into the kernel, with maps filled from the fixtures in `book.rs`.
+//! The packet test harness: the eBPF programs loaded into the kernel, with maps filled from the fixtures in `fixtures.rs`.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,7 +19,7 @@ use datapath_common::{
     program_array, slot,
 };
 
-use crate::book::{self, Workload};
+use crate::fixtures::{self, Workload};
 use crate::devices::Devices;
 use crate::fate::Drops;
 
@@ -281,18 +281,18 @@ impl Harness {
     fn fill(&mut self) {
         self.settings(Settings {
             kernel: self.kernel_flags(),
-            ..book::settings()
+            ..fixtures::settings()
         });
         for (slot, program) in SLOT_PROGRAMS {
             self.slot(slot, program);
         }
-        self.port(Some(book::port(book::RED, book::RED_DOMAIN)));
+        self.port(Some(fixtures::port(fixtures::RED, fixtures::RED_DOMAIN)));
         for (vni, domain, flags) in [
-            (book::RED, book::RED_DOMAIN, DOMAIN_ALLOW),
-            (book::BLUE, book::BLUE_DOMAIN, DOMAIN_ALLOW),
-            (book::DENIED, book::DENIED_DOMAIN, 0),
+            (fixtures::RED, fixtures::RED_DOMAIN, DOMAIN_ALLOW),
+            (fixtures::BLUE, fixtures::BLUE_DOMAIN, DOMAIN_ALLOW),
+            (fixtures::DENIED, fixtures::DENIED_DOMAIN, 0),
         ] {
-            self.segment(vni, book::segment(domain));
+            self.segment(vni, fixtures::segment(domain));
             self.domain(
                 domain,
                 Domain {
@@ -301,33 +301,33 @@ impl Harness {
                 },
             );
         }
-        for vni in [book::RED, book::DENIED] {
-            for workload in [book::WEB, book::API, book::VM, book::DB, book::UNREACHABLE] {
+        for vni in [fixtures::RED, fixtures::DENIED] {
+            for workload in [fixtures::WEB, fixtures::API, fixtures::VM, fixtures::DB, fixtures::UNREACHABLE] {
                 self.station(vni, workload);
             }
         }
         self.station(
-            book::BLUE,
+            fixtures::BLUE,
             Workload {
                 endpoint: 21,
                 ifindex: 5,
-                ..book::API
+                ..fixtures::API
             },
         );
-        self.station(book::BLUE, book::DB);
-        self.station(book::BLUE, book::BLUE_ONLY);
-        self.peer(book::HOST_B, peer_b4());
+        self.station(fixtures::BLUE, fixtures::DB);
+        self.station(fixtures::BLUE, fixtures::BLUE_ONLY);
+        self.peer(fixtures::HOST_B, peer_b4());
         self.peer(
-            book::HOST_C,
+            fixtures::HOST_C,
             Peer {
                 ifindex: 0,
                 ..peer_b4()
             },
         );
         for (address, host) in [
-            (mapped(book::HOST_B_V4), book::HOST_B),
-            (book::HOST_B_V6, book::HOST_B),
-            (mapped(book::HOST_C_V4), book::HOST_C),
+            (mapped(fixtures::HOST_B_V4), fixtures::HOST_B),
+            (fixtures::HOST_B_V6, fixtures::HOST_B),
+            (mapped(fixtures::HOST_C_V4), fixtures::HOST_C),
         ] {
             self.put::<Address, u32>("VTEPS", address, host);
         }
@@ -464,23 +464,23 @@ pub(crate) fn domain_without_rules(number: u32) -> Domain {
 /// Host B as an IPv4 peer with a resolved next hop.
 pub(crate) fn peer_b4() -> Peer {
     Peer {
-        local: mapped(book::HERE_V4),
-        remote: mapped(book::HOST_B_V4),
-        next_hop: mapped(book::HOST_B_V4),
-        ifindex: book::LOOPBACK,
-        mtu: book::UNDERLAY_MTU,
+        local: mapped(fixtures::HERE_V4),
+        remote: mapped(fixtures::HOST_B_V4),
+        next_hop: mapped(fixtures::HOST_B_V4),
+        ifindex: fixtures::LOOPBACK,
+        mtu: fixtures::UNDERLAY_MTU,
         flags: PEER_RESOLVED,
-        source_mac: book::HERE_MAC,
-        next_hop_mac: book::NEXT_HOP_MAC,
+        source_mac: fixtures::HERE_MAC,
+        next_hop_mac: fixtures::NEXT_HOP_MAC,
     }
 }
 
 /// Host B as an IPv6 peer with a resolved next hop.
 pub(crate) fn peer_b6() -> Peer {
     Peer {
-        local: book::HERE_V6,
-        remote: book::HOST_B_V6,
-        next_hop: book::HOST_B_V6,
+        local: fixtures::HERE_V6,
+        remote: fixtures::HOST_B_V6,
+        next_hop: fixtures::HOST_B_V6,
         ..peer_b4()
     }
 }

@@ -2,7 +2,7 @@
 
 use datapath_common::{Reason, SLOT_FROM_ENDPOINT, SLOT_FROM_UNDERLAY, SLOT_TO_ENDPOINT, Settings};
 
-use crate::book::{self, API, DB, MARK, RED, WEB};
+use crate::fixtures::{self, API, DB, MARK, RED, WEB};
 use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, udp4};
 use crate::harness::{Context, Harness};
@@ -71,7 +71,7 @@ fn only_marked_packets_reach_a_workload() {
     }
     harness.settings(Settings {
         mark: 0,
-        ..book::settings()
+        ..fixtures::settings()
     });
     let outcome = harness.fate("to_endpoint", "no mark is set", &frame, marked(0));
     assert_eq!(outcome, dropped(Reason::NotForwarded), "a zero mark never matches");

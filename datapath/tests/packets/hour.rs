@@ -19,7 +19,7 @@ use aya::programs::{TestRun as _, TestRunOptions};
 use datapath_common::connection::State;
 use datapath_common::{AUDIT_CONNECTIONS_FULL, Port, Reason, slot};
 
-use crate::book::{self, DB, RED, RED_DOMAIN, WEB, Workload};
+use crate::fixtures::{self, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::clock::Clock;
 use crate::connections::key;
 use crate::fate::REDIRECTED;
@@ -181,7 +181,7 @@ fn port(workload: &Workload) -> Port {
         endpoint: workload.endpoint,
         slot: slot::station(RED, workload.mac),
         mac: workload.mac,
-        ..book::port(RED, RED_DOMAIN)
+        ..fixtures::port(RED, RED_DOMAIN)
     }
 }
 

@@ -19,7 +19,7 @@ mod namespace;
 #[path = "../wire/tap.rs"]
 mod tap;
 
-mod book;
+mod fixtures;
 mod clock;
 mod devices;
 mod differential;

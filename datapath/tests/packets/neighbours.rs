@@ -3,7 +3,7 @@
 use datapath_common::{Port, Reason};
 use etherparse::ArpOperation;
 
-use crate::book::{
+use crate::fixtures::{
     self, API, BLUE_ONLY, BROADCAST, DB, HOST_SIDE, RED, RED_DOMAIN, UNASSIGNED, UNSPECIFIED, WEB, Workload, link_local,
 };
 use crate::fate::{Fate, dropped, to_host_side};
@@ -126,7 +126,7 @@ fn neighbour_solicitations_are_answered_locally() {
     let unicast = icmp6((WEB.mac, DB.mac), (WEB.v6, DB.v6), 135, &neighbour(0, DB.v6, &[]));
     let nonce = [14, 1, 1, 2, 3, 4, 5, 6];
     let options = neighbour(0, DB.v6, &[&link_option(1, WEB.mac), &nonce]);
-    let (group_mac, group) = book::solicited(DB.v6);
+    let (group_mac, group) = fixtures::solicited(DB.v6);
     let long = icmp6((WEB.mac, group_mac), (WEB.v6, group), 135, &options);
     let own_link_local = link_local(WEB.mac);
     harness.table(
@@ -221,7 +221,7 @@ fn unknown_or_invalid_nd_is_dropped() {
             ),
             (
                 "for a group",
-                icmp6(link, ip, 135, &neighbour(0, book::ALL_NODES, &[])),
+                icmp6(link, ip, 135, &neighbour(0, fixtures::ALL_NODES, &[])),
                 dropped(Reason::Malformed),
             ),
             (
@@ -244,7 +244,7 @@ fn unknown_or_invalid_nd_is_dropped() {
     );
     harness.port(Some(Port {
         host_mac: [0; 6],
-        ..book::port(RED, RED_DOMAIN)
+        ..fixtures::port(RED, RED_DOMAIN)
     }));
     harness.table(
         "from_endpoint",
@@ -256,8 +256,8 @@ fn unknown_or_invalid_nd_is_dropped() {
 fn router_advertisements_and_lldp_are_dropped() {
     let Some(harness) = Harness::on_devices() else { return };
     let advertisement = icmp6(
-        (WEB.mac, book::ALL_NODES_MAC),
-        (link_local(WEB.mac), book::ALL_NODES),
+        (WEB.mac, fixtures::ALL_NODES_MAC),
+        (link_local(WEB.mac), fixtures::ALL_NODES),
         134,
         &[0; 12],
     );

@@ -4,7 +4,7 @@ use aya::maps::{Array, HashMap, PerCpuArray, RingBuf};
 use datapath_common::observe::{OBSERVE_FLOWS, Sample, SampleKey};
 use datapath_common::{Reason, Settings};
 
-use crate::book::{API, WEB};
+use crate::fixtures::{API, WEB};
 use crate::frames::udp4;
 use crate::harness::{Context, Harness};
 

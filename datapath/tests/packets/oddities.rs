@@ -2,7 +2,7 @@
 
 use datapath_common::{FragmentState, Neighbour, Reason, mapped};
 
-use crate::book::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
+use crate::fixtures::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
 use crate::frames::{Tunnel, echo6, icmp_error, ip4, ip6, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness};
@@ -52,7 +52,7 @@ fn martian_destinations_are_dropped() {
             last(0),
             last(1),
             [0xff; 16],
-            crate::book::ALL_NODES,
+            crate::fixtures::ALL_NODES,
             mapped(API.v4),
             WEB.v6,
         ]
@@ -119,7 +119,7 @@ fn martian_sources_are_dropped() {
     .into();
     let mut loopback = [0; 16];
     loopback[15] = 1;
-    rows.extend([[0; 16], loopback, crate::book::ALL_NODES].map(|address| refused(v6(address))));
+    rows.extend([[0; 16], loopback, crate::fixtures::ALL_NODES].map(|address| refused(v6(address))));
     let broadcast_dst = Workload {
         mac: BROADCAST,
         v4: [255; 4],

@@ -3,7 +3,7 @@
 use aya::maps::{MapData, PerCpuHashMap};
 use datapath_common::{AUDIT_VXLAN_RESERVED, Count, KERNEL_STRICT, MemberKey, Reason, Settings};
 
-use crate::book::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
+use crate::fixtures::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
 use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{Tunnel, udp4, udp6, with_ttl};
 use crate::harness::{Context, Harness};
@@ -169,7 +169,7 @@ fn martian_outer_source_is_unknown_vtep() {
         [0; 16],
         loopback,
         multicast,
-        datapath_common::mapped(book::HOST_B_V4),
+        datapath_common::mapped(fixtures::HOST_B_V4),
         HERE_V6,
     ];
     let tunnel = Tunnel::inbound(RED);
@@ -240,7 +240,7 @@ fn strict_mode_drops_reserved_bits() {
     let kernel = harness.kernel_flags() | KERNEL_STRICT;
     harness.settings(Settings {
         kernel,
-        ..book::settings()
+        ..fixtures::settings()
     });
     let plain = vec![("nothing reserved", over4(), to_namespace(&udp4(&DB, &API)))];
     harness.table("from_underlay", plain);

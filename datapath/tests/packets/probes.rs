@@ -5,7 +5,7 @@ use datapath_common::probe::{ANSWER_BURST, ECHOES, PROBE_PAYLOAD, PROBE_REPLY, P
 use datapath_common::{Address, Reason, mapped};
 use nix::sys::time::TimeValLike as _;
 
-use crate::book::{
+use crate::fixtures::{
     BROADCAST, GENEVE, HERE_MAC, HERE_V4, HERE_V6, HOST_B_V4, HOST_B_V6, HOST_C, HOST_C_V4, NEXT_HOP_MAC, STRANGER_V4,
     UNUSED_VNI,
 };
@@ -368,8 +368,8 @@ fn unsolicited_probe_replies_are_dropped() {
 fn workload_cannot_send_on_probe_vni() {
     let Some(harness) = probe_harness() else { return };
     let frame = ethernet(
-        crate::book::WEB.mac,
-        crate::book::DB.mac,
+        crate::fixtures::WEB.mac,
+        crate::fixtures::DB.mac,
         0x88b5,
         &request_frame(0)[14..],
     );
@@ -384,7 +384,7 @@ fn workload_cannot_send_on_probe_vni() {
     };
     assert_eq!(
         out[42..50],
-        [8, 0, 0, 0, 0, 0, crate::book::RED as u8, 0],
+        [8, 0, 0, 0, 0, 0, crate::fixtures::RED as u8, 0],
         "it travels in its own segment"
     );
 }

@@ -9,7 +9,7 @@ use datapath_common::connection::State;
 use datapath_common::punt::{KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
 use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, PORT_STANDBY, Port, Reason};
 
-use crate::book::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
+use crate::fixtures::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::connections::key;
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{ethernet, ip4, udp4, udp4_ports, udp6_ports};
@@ -163,7 +163,7 @@ fn injected_packets_are_validated_and_delivered() {
             ),
             (
                 "to nobody",
-                to_web(&udp4(&API, &book::UNASSIGNED)),
+                to_web(&udp4(&API, &fixtures::UNASSIGNED)),
                 for_web(Reason::UnknownDestination),
             ),
             ("not here", to_web(&udp4(&API, &DB)), for_web(Reason::NotHere)),
@@ -205,7 +205,7 @@ fn injected_packets_are_subject_to_policy_and_conntrack() {
     assert_eq!(harness.connection(tuple).unwrap().state, State::TwoWay as u32);
     harness.port(Some(Port {
         endpoint: WEB.endpoint,
-        ..book::port(RED, RED_DOMAIN)
+        ..fixtures::port(RED, RED_DOMAIN)
     }));
     set_rules(&mut harness, &[DENY], &[DENY]);
     harness.table("from_punt", vec![("denied after a rule change", packet, denied)]);
@@ -221,7 +221,7 @@ fn injected_packet_is_charged_to_its_own_sender() {
     let packet = injected(header(WEB.endpoint, &answer), &answer);
     let port = |vni, domain| Port {
         endpoint: WEB.endpoint,
-        ..book::port(vni, domain)
+        ..fixtures::port(vni, domain)
     };
     harness.port(Some(port(BLUE, BLUE_DOMAIN)));
     let _ = harness.fate(

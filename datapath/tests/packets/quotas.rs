@@ -6,7 +6,7 @@ use datapath_common::{
     LimitKey, RATE_CONNECTIONS, Reason,
 };
 
-use crate::book::{API, DB, RED, WEB, Workload};
+use crate::fixtures::{API, DB, RED, WEB, Workload};
 use crate::connections::key;
 use crate::fate::{dropped, to_namespace};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags, udp4, udp4_ports};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use datapath_common::{Peer, Port, ROUTE_BLACKHOLE, Reason, Route, Segment, mapped, slot};
 
-use crate::book::{
+use crate::fixtures::{
     self, API, APP, FAR_GATEWAY, GATEWAY, GREEN, HOST_B, RED, RED_DOMAIN, ROUTER_MAC, STORE, UNASSIGNED, VACANT, WEB,
     Workload,
 };
@@ -45,11 +45,11 @@ fn router_answers_pings_to_all_its_addresses() {
     answered(GATEWAY);
     answered(FAR_GATEWAY);
     let own = Workload {
-        v6: book::link_local(ROUTER_MAC),
+        v6: fixtures::link_local(ROUTER_MAC),
         ..GATEWAY
     };
     let me = Workload {
-        v6: book::link_local(WEB.mac),
+        v6: fixtures::link_local(WEB.mac),
         ..WEB
     };
     harness.table(
@@ -79,7 +79,7 @@ fn router_answers_pings_to_all_its_addresses() {
 fn router_answers_arp_and_nd() {
     let Some(harness) = router_harness() else { return };
     let who_has = arp(
-        (WEB.mac, book::BROADCAST),
+        (WEB.mac, fixtures::BROADCAST),
         etherparse::ArpOperation::REQUEST,
         (WEB.mac, WEB.v4),
         ([0; 6], GATEWAY.v4),
@@ -136,9 +136,9 @@ fn unroutable_packets_cause_icmp_errors() {
     let nowhere = VACANT
         .routed()
         .with([203, 0, 113, 7], [0x20, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
-    let local = VACANT.routed().with([169, 254, 0, 7], book::link_local(APP.mac));
+    let local = VACANT.routed().with([169, 254, 0, 7], fixtures::link_local(APP.mac));
     let me = Workload {
-        v6: book::link_local(WEB.mac),
+        v6: fixtures::link_local(WEB.mac),
         ..WEB
     };
     let exceeded = |frame: &[u8]| router_error(Reason::TtlExceeded, frame, (11, 0), (3, 0), 0);
@@ -240,7 +240,7 @@ fn router_enforces_egress_segment_mtu() {
     let Some(mut harness) = router_harness() else { return };
     let segment = Segment {
         mtu: 1300,
-        ..book::segment(RED_DOMAIN)
+        ..fixtures::segment(RED_DOMAIN)
     };
     harness.segment(GREEN, segment);
     harness.bump_generation(slot::domain(RED_DOMAIN));
@@ -315,7 +315,7 @@ fn missing_router_and_echoes_with_options_get_no_reply() {
     harness.router();
     harness.port(Some(Port {
         host_mac: [0; 6],
-        ..book::port(RED, RED_DOMAIN)
+        ..fixtures::port(RED, RED_DOMAIN)
     }));
     let exotic = ip6(
         &WEB,

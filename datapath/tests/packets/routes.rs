@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use datapath_common::{FLOW_ROUTED, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, mapped, slot};
 
-use crate::book::{self, APP, BLUE_DOMAIN, GREEN, RED_DOMAIN, SHOP, STORE, VACANT, WEB};
+use crate::fixtures::{self, APP, BLUE_DOMAIN, GREEN, RED_DOMAIN, SHOP, STORE, VACANT, WEB};
 use crate::fate::{Fate, to_namespace};
 use crate::frames::{echo4, routed, tcp4, udp4, udp4_ports, udp6, with_ttl};
 use crate::harness::{Context, Harness};
@@ -192,7 +192,7 @@ fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
 #[test]
 fn half_applied_change_never_routes_into_another_domain() {
     let Some(mut harness) = router_harness() else { return };
-    harness.segment(GREEN, book::segment(BLUE_DOMAIN));
+    harness.segment(GREEN, fixtures::segment(BLUE_DOMAIN));
     harness.bump_generation(slot::domain(RED_DOMAIN));
     let frame = udp4(&WEB, &APP.routed());
     harness.table(

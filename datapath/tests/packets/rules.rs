@@ -5,7 +5,7 @@ use datapath_common::{
     Reason, Rule, mapped, slot,
 };
 
-use crate::book::{API, DB, RED, RED_DOMAIN, VM, WEB};
+use crate::fixtures::{API, DB, RED, RED_DOMAIN, VM, WEB};
 use crate::connections::key;
 use crate::fate::Fate;
 use crate::frames::{echo4, echo6, ip4, tcp4, udp4, udp4_ports, udp6};

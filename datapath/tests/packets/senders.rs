@@ -2,7 +2,7 @@
 
 use datapath_common::DOMAIN_ALLOW;
 
-use crate::book::{self, API, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
+use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::chain::{EGRESS, INGRESS, PACKET, TestFunction, VERSION, install_chain, remove_functions, set_chains};
 use crate::fate::Fate;
 use crate::frames::{Tunnel, ethernet, udp4_ports};
@@ -12,7 +12,7 @@ use crate::punts;
 #[test]
 fn function_context_names_the_current_sender() {
     let Some(mut harness) = Harness::new() else { return };
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(book::member));
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(fixtures::member));
     let mut count = TestFunction::new("count");
     let counts = install_chain(&mut harness, 0, &[(&count, 0)]);
     set_chains(&mut harness, RED_DOMAIN, DOMAIN_ALLOW, counts, counts);

@@ -4,7 +4,7 @@
 use aya::maps::Map;
 use datapath_common::{Bucket, LIMIT_FLOWS, LimitKey, RATE_CONNECTIONS, RATE_FLOWS, Rate};
 
-use crate::book::{API, DB, RED, VM, WEB, Workload};
+use crate::fixtures::{API, DB, RED, VM, WEB, Workload};
 use crate::fate::{Fate, REDIRECTED, to_host_side, to_namespace};
 use crate::frames::{Tunnel, tcp4_flags, udp4_ports};
 use crate::harness::{Context, Harness};
@@ -133,7 +133,7 @@ fn invalidated_flow_is_recached_without_a_token() {
     harness.table_cached("from_endpoint", row());
     harness.exhaust(WEB.endpoint, LIMIT_FLOWS);
     // A change invalidates the entry. The new one replaces it in place and evicts nothing.
-    harness.bump_generation(datapath_common::slot::domain(crate::book::RED_DOMAIN));
+    harness.bump_generation(datapath_common::slot::domain(crate::fixtures::RED_DOMAIN));
     harness.table_cached("from_endpoint", row());
     let other = udp4_ports(&WEB, &API, (6, 6), b"?");
     for what in ["another flow", "again"] {

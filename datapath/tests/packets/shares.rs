@@ -8,7 +8,7 @@ use datapath_common::{
     RATE_BROADCAST, Reason, mapped,
 };
 
-use crate::book::{self, API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload, member};
+use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload, member};
 use crate::connections::key;
 use crate::fate::{DROPPED, dropped, to_namespace};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags, udp4, udp4_ports};
@@ -287,7 +287,7 @@ fn newer_first_fragment_replaces_older_state() {
 #[test]
 fn flooded_gso_packet_costs_one_token_per_segment() {
     let Some(mut harness) = Harness::new() else { return };
-    harness.set_flood_targets(RED, book::segment(RED_DOMAIN), &[member(&WEB), member(&API)]);
+    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &[member(&WEB), member(&API)]);
     let broadcast = Workload {
         mac: BROADCAST,
         v4: [10, 0, 0, 255],

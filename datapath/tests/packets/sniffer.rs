@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 
 use nix::libc;
 
-use crate::book;
+use crate::fixtures;
 
 /// A packet socket on the loopback, where the copies are transmitted.
 pub(crate) struct Sniffer(OwnedFd);
@@ -20,7 +20,7 @@ impl Sniffer {
         // SAFETY: the descriptor was opened above and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
         let mut address = unbound_address();
-        address.sll_ifindex = i32::try_from(book::LOOPBACK).expect("small");
+        address.sll_ifindex = i32::try_from(fixtures::LOOPBACK).expect("small");
         let size = u32::try_from(size_of_val(&address)).expect("small");
         // SAFETY: the address outlives the call and has the given size.
         let bound = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size) };

@@ -4,7 +4,7 @@ use datapath_common::{
     ACTION_ALLOW, ANY, Domain, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, Rule, mapped, slot,
 };
 
-use crate::book::{
+use crate::fixtures::{
     self, API, APP, DB, FAR_GATEWAY, GREEN, HERE_V4, HOST_C_V4, RED, RED_DOMAIN, SHOP, STORE, UNASSIGNED, UNREACHABLE,
     VACANT, VM, WEB, Workload,
 };
@@ -41,7 +41,7 @@ fn extra_prefixes_are_valid_sources_only_for_their_owner() {
         )],
     );
     let local = |last| {
-        let mut address = book::link_local(UNASSIGNED.mac);
+        let mut address = fixtures::link_local(UNASSIGNED.mac);
         address[15] = last;
         udp6(&WEB.with(WEB.v4, address), &VM)
     };
@@ -59,13 +59,13 @@ fn extra_prefixes_are_valid_sources_only_for_their_owner() {
             ("a link-local address of its choice", local(1), to_host_side(&local(1))),
             (
                 "somebody's link-local address",
-                udp6(&WEB.with(WEB.v4, book::link_local(API.mac)), &VM),
+                udp6(&WEB.with(WEB.v4, fixtures::link_local(API.mac)), &VM),
                 refused,
             ),
             (
                 "ARP for a third, in the name of its prefix",
                 arp(
-                    (WEB.mac, book::BROADCAST),
+                    (WEB.mac, fixtures::BROADCAST),
                     etherparse::ArpOperation::REQUEST,
                     (WEB.mac, [172, 16, 1, 1]),
                     ([0; 6], VM.v4),
@@ -171,7 +171,7 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
     for (what, of) in [
         ("a namespace's", API),
         ("a remote endpoint's", UNREACHABLE),
-        ("the router's", book::GATEWAY),
+        ("the router's", fixtures::GATEWAY),
     ] {
         let to = for_web(&of);
         for frame in [
@@ -223,7 +223,7 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
         vec![
             ("to a namespace", udp4(&WEB, &VM.with(API.v4, API.v6)), to_api.clone()),
             ("to another host", udp6(&WEB, &DB.with(API.v4, API.v6)), to_api.clone()),
-            ("for the router", udp4(&WEB, &VM.with(book::GATEWAY.v4, VM.v6)), to_api),
+            ("for the router", udp4(&WEB, &VM.with(fixtures::GATEWAY.v4, VM.v6)), to_api),
         ],
     );
 }

@@ -12,7 +12,7 @@ use datapath_common::{
     ROUTE_CONNECTED, Route, RouteKey, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
-use crate::book::{self, Workload};
+use crate::fixtures::{self, Workload};
 use crate::harness::{Context, Harness, PEERS_USED};
 
 impl Harness {
@@ -124,13 +124,13 @@ impl Harness {
     pub(crate) fn set_flood_targets(&mut self, vni: u32, segment: Segment, members: &[FloodTarget]) {
         for (index, member) in (0..).zip(members) {
             let key = MemberKey {
-                set: book::FLOOD_SET,
+                set: fixtures::FLOOD_SET,
                 index,
             };
             self.put("FLOODS", key, *member);
         }
         let segment = Segment {
-            flood: book::FLOOD_SET,
+            flood: fixtures::FLOOD_SET,
             flood_targets: u32::try_from(members.len()).expect("small count"),
             ..segment
         };
@@ -140,7 +140,7 @@ impl Harness {
     /// Inserts an established TCP connection.
     pub(crate) fn establish(&mut self, addresses: (Address, Address), ports: (u16, u16)) {
         let tuple = ConnectionKey {
-            domain: book::RED_DOMAIN,
+            domain: fixtures::RED_DOMAIN,
             ports: u32::from(ports.0) << 16 | u32::from(ports.1),
             protocol: 6,
             source: addresses.0,
@@ -233,7 +233,7 @@ impl Harness {
 
     /// Connects red's two segments with a router, and adds the second segment's workloads.
     pub(crate) fn router(&mut self) {
-        for (vni, gateway) in [(book::RED, book::GATEWAY), (book::GREEN, book::FAR_GATEWAY)] {
+        for (vni, gateway) in [(fixtures::RED, fixtures::GATEWAY), (fixtures::GREEN, fixtures::FAR_GATEWAY)] {
             self.station(vni, gateway);
             for address in gateway.addresses() {
                 let router = Neighbour {
@@ -245,11 +245,11 @@ impl Harness {
             self.segment(
                 vni,
                 Segment {
-                    router: book::ROUTER_NUMBER,
-                    router_mac: book::ROUTER_MAC,
+                    router: fixtures::ROUTER_NUMBER,
+                    router_mac: fixtures::ROUTER_MAC,
                     gateway4: mapped(gateway.v4),
                     gateway6: gateway.v6,
-                    ..book::segment(book::RED_DOMAIN)
+                    ..fixtures::segment(fixtures::RED_DOMAIN)
                 },
             );
             let connected = Route {
@@ -261,23 +261,23 @@ impl Harness {
             self.route(4, mapped(gateway.v4), 96 + 24, connected);
             self.route(6, gateway.v6, 64, connected);
         }
-        for workload in [book::APP, book::STORE, book::SHOP] {
-            self.station(book::GREEN, workload);
+        for workload in [fixtures::APP, fixtures::STORE, fixtures::SHOP] {
+            self.station(fixtures::GREEN, workload);
         }
-        self.bump_generation(slot::domain(book::RED_DOMAIN));
+        self.bump_generation(slot::domain(fixtures::RED_DOMAIN));
     }
 
     /// Adds a route to red's router.
     pub(crate) fn route(&mut self, family: u32, address: Address, length: u32, route: Route) {
         let key = RouteKey {
-            router: book::ROUTER_NUMBER.to_be_bytes(),
+            router: fixtures::ROUTER_NUMBER.to_be_bytes(),
             family: family.to_be_bytes(),
             address,
         };
         let map = self.map("ROUTES");
         let mut map = LpmTrie::<&mut MapData, RouteKey, Route>::try_from(map).expect("routes");
         map.insert(&Key::new(64 + length, key), route, 0).expect("map update");
-        self.bump_generation(slot::domain(book::RED_DOMAIN));
+        self.bump_generation(slot::domain(fixtures::RED_DOMAIN));
     }
 
     /// Adds an extra prefix that a workload may use. The datapath does not answer ARP or ND for it.

@@ -3,7 +3,7 @@
 use datapath_common::{Reason, mapped};
 use etherparse::ArpOperation;
 
-use crate::book::{
+use crate::fixtures::{
     self, ALL_NODES, ALL_NODES_MAC, API, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_B, MARK, RED, RED_DOMAIN,
     UNASSIGNED, UNSPECIFIED, WEB, Workload, link_local,
 };
@@ -76,16 +76,16 @@ fn non_ip_unicast_is_switched() {
         let (outcome, ..) = send(&harness, "from_underlay", "from a tunnel", &packet);
         assert_eq!(outcome, Outcome::Unicast(back.clone(), MARK));
     }
-    harness.port(Some(book::port(DENIED, DENIED_DOMAIN)));
+    harness.port(Some(fixtures::port(DENIED, DENIED_DOMAIN)));
     expect(
         &harness,
         "where the default is to deny",
         &near,
         Outcome::Dropped(Reason::EtherType),
     );
-    harness.port(Some(book::port(RED, RED_DOMAIN)));
+    harness.port(Some(fixtures::port(RED, RED_DOMAIN)));
     harness.router();
-    let router = non_ip_frame(&WEB, book::ROUTER_MAC);
+    let router = non_ip_frame(&WEB, fixtures::ROUTER_MAC);
     expect(&harness, "to the router", &router, Outcome::Dropped(Reason::RouterPort));
 }
 

@@ -38,7 +38,7 @@ mod other_kernels;
 mod routed;
 mod scale;
 mod sizes;
-mod super_packets;
+mod gso;
 
 /// Whether the running kernel's (major, minor) version is at least `series`.
 fn kernel_is_at_least(series: (u32, u32)) -> bool {

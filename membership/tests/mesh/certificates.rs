@@ -8,7 +8,7 @@ use membership::pki::Leaf;
 use membership::service::{Liveness, Membership, init, join};
 
 use crate::lab::{DEADLINE, Host, counter, label, until, wait_for_liveness, write};
-use crate::strangers::now;
+use crate::admission::now;
 
 /// A certificate lifetime short enough to observe renewals.
 const SHORT: Duration = Duration::from_secs(6);

@@ -4,8 +4,8 @@
 mod anchors;
 mod certificates;
 mod clusters;
-mod doubting;
-mod forgetting;
+mod self_suspicion;
+mod tombstones;
 mod lab;
 mod moving;
 mod removal;
@@ -13,6 +13,6 @@ mod replicas;
 mod restoring;
 mod rotation;
 mod sharing;
-mod strangers;
+mod admission;
 mod throughput;
 mod versions;

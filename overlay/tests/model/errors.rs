@@ -10,7 +10,7 @@ use crate::campus::{DMZ, at, campus, mac_of, modify, net, outcome, port, vni};
 use crate::fabric::sent;
 use crate::frames::tunnelled;
 use crate::lab::node;
-use crate::talk::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
+use crate::packets::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 fn forward(v6: bool) -> Packets {
     let (from, to) = if v6 {

@@ -12,7 +12,7 @@ use crate::fabric::{label, mac, sent};
 use crate::frames::{BROADCAST, patched};
 use crate::lab::node;
 use crate::policy::{egress, ingress};
-use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT};
+use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT};
 
 const UNKNOWN: [u8; 6] = [2, 0, 0, 0, 0x77, 0x77];
 

@@ -5,7 +5,7 @@ use overlay::model::Model;
 
 use crate::campus::{at, campus, default_deny_with, outcome, port};
 use crate::policy::{egress, ingress};
-use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT};
+use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT};
 
 const UDP: u8 = 17;
 const TCP: u8 = 6;

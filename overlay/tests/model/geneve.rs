@@ -7,7 +7,7 @@ use crate::campus::{LAN, campus, outcome, port};
 use crate::fabric::{received, sent};
 use crate::frames::{patched, tunnelled};
 use crate::lab::node;
-use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT};
+use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT};
 
 /// The offsets of the Geneve header and the inner frame in an IPv4 tunnel packet.
 const HEADER: usize = 14 + 20 + 8;

@@ -11,7 +11,7 @@ use crate::fabric::{label, received, sent};
 use crate::frames::{BROADCAST, tunnelled};
 use crate::lab::node;
 use crate::policy::{egress, ingress};
-use crate::talk::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
+use crate::packets::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 /// Sets these rules, and keeps default allow.
 fn default_allow_with(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {

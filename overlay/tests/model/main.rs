@@ -27,5 +27,5 @@ mod neighbours;
 mod policy;
 mod port;
 mod routing;
-mod talk;
+mod packets;
 mod underlay;

@@ -5,7 +5,7 @@ use overlay::model::Model;
 
 use crate::campus::{at, campus, default_deny_with, modify, net, outcome, port};
 use crate::fabric::{label, sent};
-use crate::talk::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
+use crate::packets::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 pub(crate) fn rule(direction: Direction, action: Action) -> Rule {
     Rule {

@@ -11,7 +11,7 @@ use crate::campus::{LAN, ROUTER, campus, mac_of, net, outcome, port};
 use crate::fabric::{label, mac, received, sent};
 use crate::frames::{patched, tunnelled};
 use crate::lab::node;
-use crate::talk::{CLIENT_PORT, Packets, SERVER_PORT, SYN};
+use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT, SYN};
 
 fn web(destination: &str) -> Packets {
     let source = if destination.contains(':') {

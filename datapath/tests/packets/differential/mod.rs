@@ -12,9 +12,9 @@
 //! | `run` | the main loop (**start here**) |
 //! | `programs` | the eBPF programs, with maps filled by the datapath's own code |
 //! | `functions` | the expected verdicts of functions, which the model lacks |
-//! | `seen`, `counts` | comparison of output and counters with the model |
+//! | `comparison`, `counts` | comparison of output and counters with the model |
 //! | `statistics` | coverage of verdicts and drop reasons |
-//! | `elsewhere` | drop reasons that other tests cover |
+//! | `uncovered_drops` | drop reasons that other tests cover |
 //! | `cases`, `owners`, `scene` | scripted sequences: flow cache invalidation, address ownership, regressions |
 //!
 //! `FABRIC_DIFFERENTIAL_PACKETS` sets the number of packets, and `FABRIC_DIFFERENTIAL_SEED` the first seed.
@@ -25,7 +25,7 @@ mod cases;
 mod change;
 mod counts;
 mod draft;
-mod elsewhere;
+mod uncovered_drops;
 mod flow;
 mod functions;
 mod hosts;
@@ -40,7 +40,7 @@ mod routes;
 mod rules;
 mod run;
 mod scene;
-mod seen;
+mod comparison;
 mod statistics;
 mod tunnel;
 mod workloads;

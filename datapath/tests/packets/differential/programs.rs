@@ -19,7 +19,7 @@ use datapath_common::{
 use nix::sched::{CloneFlags, setns, unshare};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::book;
+use crate::fixtures;
 use crate::chain::{self, TestFunction};
 use crate::harness::{Context, Harness};
 use crate::namespace::must;
@@ -30,14 +30,14 @@ use super::flow::TestPacket;
 use super::functions;
 use super::hosts::{GENEVE, HERE, UNDERLAY_MTU, VXLAN, node, tunnel_ends};
 use super::run::{Expected, Programs};
-use super::seen::{Copies, Observed, Setting};
+use super::comparison::{Copies, Observed, Setting};
 use super::world::{Entrance, World};
 
 /// The programs' return values: `TC_ACT_UNSPEC` and `TC_ACT_SHOT`.
 const PASSED: u32 = u32::MAX;
 const DROPPED: u32 = 2;
 /// The uplinks to peers with even and odd addresses. They are real, because flooded copies are transmitted on them.
-const UNDERLAY: [u32; 2] = [book::LOOPBACK, 77];
+const UNDERLAY: [u32; 2] = [fixtures::LOOPBACK, 77];
 /// A refill time in the far future, which stops a token bucket from refilling.
 const NEVER: u64 = u64::MAX / 2;
 /// Nanoseconds per thousandth of a `LIMIT_ICMP` token.
@@ -119,7 +119,7 @@ impl Kernel {
             ipv4,
             ipv6,
             kernel,
-            ..book::settings()
+            ..fixtures::settings()
         });
     }
 
@@ -159,9 +159,9 @@ impl Kernel {
         }
         let mut ports = HashMap::<&mut MapData, u32, Port>::try_from(self.harness.map("PORTS")).unwrap();
         match ports.get(&ifindex(world, domain, endpoint), 0) {
-            Ok(port) => ports.insert(book::LOOPBACK, port, 0).unwrap(),
+            Ok(port) => ports.insert(fixtures::LOOPBACK, port, 0).unwrap(),
             // The entry may already be absent.
-            Err(_) => drop(ports.remove(&book::LOOPBACK)),
+            Err(_) => drop(ports.remove(&fixtures::LOOPBACK)),
         }
     }
 
@@ -285,7 +285,7 @@ impl Programs for Kernel {
             }
             Entrance::Stack(domain, endpoint, marked) => {
                 self.set_port(world, domain, endpoint);
-                context.mark = if marked { book::MARK } else { 0 };
+                context.mark = if marked { fixtures::MARK } else { 0 };
                 "to_endpoint"
             }
             Entrance::Underlay => "from_underlay",

@@ -13,7 +13,7 @@ use overlay::model::nat::{Dropped, Flow, Party, Ports};
 
 use super::domains::domain;
 use super::packets::{Shape, build};
-use crate::book::{self, LOOPBACK};
+use crate::fixtures::{self, LOOPBACK};
 use crate::differential::hosts::{B, GENEVE, HERE, VXLAN, node, tunnel_ends, vtep};
 use crate::differential::plan::{Endpoint, Plan};
 use crate::differential::programs::address;
@@ -212,7 +212,7 @@ fn host(number: u8) -> Option<(Harness, MapWriter)> {
         ipv4,
         ipv6,
         kernel: harness.kernel_flags(),
-        ..book::settings()
+        ..fixtures::settings()
     });
     let mut routes = LpmTrie::<&mut MapData, RouteKey, HostRoute>::try_from(harness.map("HOST_ROUTES")).unwrap();
     let key = |ip: IpAddr, bits: u32| {

@@ -6,15 +6,15 @@
 mod agreement;
 mod clients;
 mod dialling;
-mod liars;
+mod malicious_relay;
 mod loss;
 mod own;
 mod removal;
 mod scenarios;
 mod seeds;
 mod storms;
-mod trouble;
-mod twins;
+mod faults;
+mod clones;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -185,7 +185,7 @@ struct World {
     time_scale: u64,
     dialers: Option<dialling::Dialers>,
     removed: Option<removal::RemovedNode>,
-    malicious_relay: Option<liars::MaliciousRelay>,
+    malicious_relay: Option<malicious_relay::MaliciousRelay>,
     /// Disables random writes and faults.
     quiet: bool,
     /// The node that runs as two clones. Its counters do not show which of its writes were seen.

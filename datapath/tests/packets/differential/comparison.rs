@@ -13,7 +13,7 @@ use overlay::model::Verdict;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::domain::Encapsulation;
 
-use crate::book::LOOPBACK;
+use crate::fixtures::LOOPBACK;
 
 use super::flow::TestPacket;
 use super::functions::REFUSED;
