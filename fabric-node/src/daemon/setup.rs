@@ -170,7 +170,7 @@ fn save_flags(loaded: &LoadedConfig, outcome: &Outcome, next: &str, out: &mut im
         {
             writeln!(
                 out,
-                "the flags given here are not what it runs with: to change that, set them in {DEFAULT_FILE}"
+                "the flags given here differ from its saved settings: to change that, set them in {DEFAULT_FILE}"
             )?;
         }
         Outcome::Already { .. } => {}

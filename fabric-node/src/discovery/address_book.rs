@@ -44,7 +44,7 @@ impl AddressBook {
         self.invalid.remove(&shown);
         let Some(value) = value else { return };
         let why = match (node, entry::decode(value)) {
-            (None, _) => "it is no node's id",
+            (None, _) => "not a node ID",
             (Some(_), Err(why)) => why,
             (Some(_), Ok(_)) if self.nodes.len() >= NODES_MAX => "too many entries",
             (Some(node), Ok(addresses)) => {

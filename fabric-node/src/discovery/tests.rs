@@ -208,19 +208,19 @@ async fn nodes_discover_each_other_and_survive_etcd_outage() {
     let folder = KeyPrefix::new("/fabric", one.own.cluster);
     let rubbish = format!("{}rubbish", folder.as_str());
     root.put(rubbish.clone(), "x", None).await.expect("written");
-    one.wait_for_alarm("etcd-entries", "rubbish (it is no node's id)").await;
+    one.wait_for_alarm("etcd-entries", "rubbish (not a node ID)").await;
     root.delete(rubbish, None).await.expect("deleted");
     one.wait_for_alarm("", "").await;
     let many = |n: u8| format!("{}rubbish-{n}", folder.as_str());
     for n in 0..10 {
         root.put(many(n), "x", None).await.expect("written");
     }
-    one.wait_for_alarm("etcd-entries", "rubbish-3 (it is no node's id), and more")
+    one.wait_for_alarm("etcd-entries", "rubbish-3 (not a node ID), and more")
         .await;
     for n in 0..9 {
         root.delete(many(n), None).await.expect("deleted");
     }
-    one.wait_for_alarm("etcd-entries", "rubbish-9 (it is no node's id); delete")
+    one.wait_for_alarm("etcd-entries", "rubbish-9 (not a node ID); delete")
         .await;
     root.delete(many(9), None).await.expect("deleted");
     one.wait_for_alarm("", "").await;

@@ -52,8 +52,8 @@ pub(super) async fn wait_for_quorum(local: &LocalEndpoints, view: &View, name: &
 pub(crate) struct PreviousAddresses<'a> {
     /// The endpoint's previous addresses, which are tried before any other.
     pub(crate) addresses: &'a [IpAddr],
-    /// Whether to fail, instead of choosing a new address, if another member still holds one of the previous addresses
-    /// for this endpoint. That member's claim may become valid again soon.
+    /// Whether to fail and retry later if another host has reserved one of the previous addresses for this endpoint.
+    /// Otherwise the endpoint gets a new address.
     pub(crate) wait_for_holder: bool,
 }
 

@@ -164,9 +164,8 @@ impl AddressRelease {
         Ok(weak)
     }
 
-    /// Asks the anchors for more signatures on some of the address claims in `weak`, and publishes the updated claims.
-    /// A claim cannot be withdrawn meanwhile: it must first be unused for [`RELEASE_DELAY`], which exceeds the
-    /// requests' timeout.
+    /// Asks the anchors for more signatures on some of the given address claims, and publishes the updated claims. The
+    /// requests time out long before a claim in use could be released, so the two cannot race.
     async fn renew_witnesses(&mut self, local: &LocalEndpoints, mut weak: WeakClaims) -> Result<(), WriteError> {
         // Continue after the claims that the last scan tried, so that an unresponsive anchor cannot starve the others.
         let done = |(domain, published): &(DomainName, AddressClaim)| {
@@ -207,15 +206,14 @@ impl AddressRelease {
             }
         }
         for (domain, writes) in writes {
-            tracing::info!(%domain, addresses = writes.len(), "other anchors witness these addresses, too");
+            tracing::info!(%domain, addresses = writes.len(), "additional anchors signed address claims");
             local.membership.write_facts(Scope::Domain(domain), writes).await?;
         }
         Ok(())
     }
 
-    /// Asks the anchors to free the addresses whose claims this host withdrew, once every member has applied the
-    /// withdrawal. An address whose claim is still published is never freed, even if the local store marks it as given
-    /// up.
+    /// Asks the anchors to free the addresses that this host has stopped claiming, once every member knows of that. As
+    /// a safeguard, it skips any address for which this host still publishes a claim.
     async fn free_withdrawn(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
         for (domain, mut keys) in by_domain(local, local.membership.keys_being_released().await?) {
             let look = || PublishedClaims::read(local, &domain);

@@ -160,8 +160,7 @@ async fn roll_back(
     }
     let body = match &published.previous {
         Some(before) => Some(moves::roll_back(before, failed).encode()?),
-        // The endpoint came from another host. Deleting this host's attachment puts that host's back in effect, if it
-        // still exists.
+        // The endpoint came from another host. Deleting this host's attachment returns it to that host.
         None if published.move_notice.is_some() => None,
         None => local.membership.read(|replica| {
             let own = LocalFacts {

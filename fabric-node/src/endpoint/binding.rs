@@ -126,7 +126,7 @@ fn check_namespace(path: &Path) -> Result<(), ApiError> {
 fn is_network_namespace(path: &Path) -> bool {
     let name = std::fs::read_link(path).unwrap_or_default();
     let kind = name.to_string_lossy();
-    // A link in /proc names the namespace type. Bind mounts, as made by `ip netns`, are checked by the datapath.
+    // Only links in /proc reveal the namespace's type. For other paths, a wrong type is found when the port is set up.
     !kind.contains(":[") || kind.starts_with("net:[")
 }
 

@@ -1,10 +1,9 @@
 //! Numbers the attachments of an endpoint, and limits how often it may move between hosts.
 //!
-//! Each new attachment has a higher counter than the one it replaces, and the highest wins. Two hosts publish the same
-//! counter only if the endpoint was attached on both before either learned of the other. The lower node ID then wins,
-//! and the other host detaches the endpoint and logs it. Every node derives the same winner from the two facts, in any
-//! order of arrival. The tie cannot go to the host whose workload is alive: both were just attached, so both hosts
-//! would see their interface and raise the counter again.
+//! Each new attachment has a higher counter than the one it replaces, and the highest wins. Counters are equal only if
+//! two hosts attached the endpoint before either learned of the other. The lower node ID then wins on every node, and
+//! the other host detaches the endpoint and logs it. Preferring the host whose workload is alive would not break the
+//! tie: both have just attached one, so both would keep raising the counter.
 
 use std::time::Duration;
 
@@ -36,9 +35,9 @@ pub(crate) enum Next {
     Publish(Attachment),
 }
 
-/// Computes the attachment that this host must publish to attach an endpoint. Its counter is one above that of
-/// `current`, the attachment in effect, so that it wins. If the endpoint is detached, the counter is one above `ended`,
-/// which is the counter of its latest stored detachment, or 0.
+/// Computes the attachment that this host must publish to attach an endpoint. To win, it gets a higher counter than
+/// `current`, the attachment in effect. For a detached endpoint it exceeds `ended`, the counter of the last attachment
+/// (0 if there was none).
 pub(crate) fn next(
     current: Option<&(NodeId, Attachment)>,
     ended: u64,

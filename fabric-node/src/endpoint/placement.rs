@@ -47,9 +47,8 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &Endpoint
     )))
 }
 
-/// Finds another endpoint that uses the same interface or namespace on this host. In other domains, an attachment or
-/// standby port counts even if it is published but not in effect, because it would take the interface once that is
-/// free.
+/// Finds another endpoint that uses the same interface or namespace on this host. This includes inactive attachments
+/// and standby ports of other domains, because they could take the interface later.
 fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
     let here = local.membership.id();
     let uses = |seen: &EndpointView| {

@@ -54,8 +54,7 @@ impl TunnelAddresses {
         })
     }
 
-    /// Withdraws this host's claims on tunnel addresses that it no longer has, including claims that were never
-    /// granted.
+    /// Withdraws this host's claims, granted or not, on the tunnel addresses that it has stopped using.
     async fn withdraw_obsolete(&self, membership: &Membership) -> Result<(), WriteError> {
         let has: BTreeSet<String> = self.addresses.iter().copied().map(tunnel_claim_key).collect();
         let held = membership.keys_held().await?.into_iter();

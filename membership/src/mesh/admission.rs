@@ -43,7 +43,7 @@ impl Close {
     /// The reason phrase sent to the peer.
     fn reason_phrase(self) -> &'static [u8] {
         match self {
-            Self::Shutdown => b"the node stops",
+            Self::Shutdown => b"the node is shutting down",
             Self::Duplicate => b"duplicate connection",
             Self::NoCertificate => b"a certificate of this cluster is needed: join it first",
             Self::Certificate => b"the certificate does not belong to a member of this cluster",

@@ -381,7 +381,7 @@ impl Mesh {
         shared.stop.cancel();
         shared
             .endpoint
-            .close((Close::Shutdown as u32).into(), b"the node stops");
+            .close((Close::Shutdown as u32).into(), b"the node is shutting down");
     }
 
     /// Notifies the peers and closes the endpoint, waiting at most 2 s.
@@ -390,7 +390,7 @@ impl Mesh {
         shared.stop.cancel();
         shared
             .endpoint
-            .close((Close::Shutdown as u32).into(), b"the node stops");
+            .close((Close::Shutdown as u32).into(), b"the node is shutting down");
         shared.tasks.close();
         let _late = timeout(CLOSE_DEADLINE, async {
             shared.tasks.wait().await;

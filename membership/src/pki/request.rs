@@ -29,7 +29,7 @@ pub fn public_key(pem: &str) -> Result<[u8; 32], PkiError> {
         CertificateSigningRequestParams::from_pem(pem).map_err(|error| PkiError::Request(error.to_string()))?;
     let key = &request.public_key;
     if *key.algorithm() != PKCS_ED25519 {
-        return Err(PkiError::Request("its key is of another kind".to_owned()));
+        return Err(PkiError::Request("its key is not of the kind Ed25519".to_owned()));
     }
     let wrong = |_| PkiError::Request("its key has a wrong length".to_owned());
     key.der_bytes().try_into().map_err(wrong)

@@ -94,7 +94,7 @@ pub enum SignedError {
     #[error("a record is malformed")]
     Malformed,
     /// Written by a later version of the software.
-    #[error("a record has format {0}, known is {FORMAT}")]
+    #[error("a record has format {0}, only format {FORMAT} is supported")]
     Format(u8),
     /// The signature does not verify against this node's key.
     #[error("a record has a bad signature of node {0}")]

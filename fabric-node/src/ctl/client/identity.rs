@@ -35,7 +35,7 @@ impl Identity {
         Self::parse(&text).map_err(|wrong| match wrong {
             ParseError::Form(message) => Problem::File {
                 path: path.to_owned(),
-                message: format!("no identity: {message}; it is what `fabricctl user create` writes"),
+                message: format!("no identity: {message}; create one with `fabricctl user create`"),
             },
             ParseError::Certificate(error) => Problem::Identity {
                 path: path.to_owned(),

@@ -224,7 +224,7 @@ impl Task {
         loop {
             tokio::select! {
                 end = &mut ended => return end.map_or_else(|error| error.to_string(), |()| "it was stopped".to_owned()),
-                () = self.stop.cancelled() => return "the node stops".to_owned(),
+                () = self.stop.cancelled() => return "the node is shutting down".to_owned(),
                 changed = changes.changed() => {
                     if changed.is_err() {
                         return "its state is gone".to_owned();
