@@ -200,7 +200,7 @@ fn run_uses_flags_saved_by_init() {
     assert_eq!(run.status.code(), Some(1));
     assert!(stderr(&run).contains(&taken), "{}", stderr(&run));
 
-    let warns = |output: &Output| String::from_utf8_lossy(&output.stdout).contains("not what it runs with");
+    let warns = |output: &Output| String::from_utf8_lossy(&output.stdout).contains("differ from its saved settings");
     assert!(
         !warns(&node(&[&["init"], &place[..], &given[..]].concat())),
         "identical flags cause no warning"

@@ -5,6 +5,7 @@
 //! keep their bits, so that they need not be rewritten.
 
 pub(crate) mod edge;
+mod fdb;
 mod floods;
 mod groups;
 pub(crate) mod host_routes;
@@ -13,7 +14,6 @@ pub(crate) mod routes;
 mod rules;
 #[cfg(test)]
 pub(crate) mod sim;
-mod fdb;
 pub(crate) mod steps;
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,10 @@
 
 mod bench;
 mod calls;
-mod flooding;
 mod device;
+mod flooding;
 mod functions;
+mod hitless_upgrade;
 mod interface;
 mod interference;
 mod kills;
@@ -14,6 +15,7 @@ mod lifecycle;
 mod load;
 mod migration;
 mod namespace;
+mod offload_test;
 mod probes;
 mod punts;
 mod qemu;
@@ -21,8 +23,6 @@ mod reach;
 mod ready;
 mod routing;
 mod scale;
-mod offload_test;
-mod hitless_upgrade;
 mod survival;
 mod tap;
 mod uplinks;

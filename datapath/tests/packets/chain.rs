@@ -6,10 +6,10 @@ use aya::{Ebpf, EbpfLoader, Pod};
 use datapath::object::{self, FUNCTIONS};
 use datapath_common::{Domain, FUNCTION_OPEN, Function, Reason, mapped, slot};
 
+use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
 use crate::fixtures::{
     self, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, DENIED, DENIED_DOMAIN, MTU, RED, RED_DOMAIN, VM, WEB, Workload,
 };
-use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
 use crate::frames::{Tunnel, echo4, ethernet, icmp_error, tcp4, tcp4_flags, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness, domain_without_rules};
 

@@ -3,8 +3,8 @@
 use datapath_common::connection::State;
 use datapath_common::{ConnectionKey, Reason, mapped};
 
-use crate::fixtures::{API, APP, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
+use crate::fixtures::{API, APP, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::frames::{Tunnel, echo4, echo6, icmp_error, tcp4_back, tcp4_flags, udp4, udp4_ports, udp6, with_ttl};
 use crate::harness::{Context, Harness};
 use crate::routes::with_router;

@@ -21,9 +21,9 @@ use aya::programs::tc::{SchedClassifier, SchedClassifierLink, TcAttachType, qdis
 use datapath_common::{Flow, FlowKey, Trace};
 use nix::libc;
 
-use crate::fixtures::{self, API, VM, WEB};
 use crate::capture::Capture;
 use crate::fate::{Drops, Fate, PASSED, REDIRECTED};
+use crate::fixtures::{self, API, VM, WEB};
 use crate::harness::{Harness, NO_TRACE};
 use crate::linear::Linear;
 use crate::namespace::{Namespace, ip};

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use datapath_common::{Peer, Reason};
 
-use crate::fixtures::{DB, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, NEXT_HOP_MAC, RED, UNDERLAY_MTU, WEB};
 use crate::fate::{Fate, dropped, too_big};
+use crate::fixtures::{
+    DB, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, NEXT_HOP_MAC, RED, UNDERLAY_MTU, WEB,
+};
 use crate::frames::{CE, ECT_0, ECT_1, NOT_ECT, Tunnel, ip4, ip6, tcp4, udp4, udp4_ports, udp6, udp6_ports};
 use crate::harness::{Context, Harness, peer_b4, peer_b6};
 

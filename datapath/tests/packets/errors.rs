@@ -2,8 +2,8 @@
 
 use datapath_common::{LIMIT_RELATED, Neighbour, Reason, mapped};
 
-use crate::fixtures::{API, DB, RED, RED_DOMAIN, UNREACHABLE, WEB, Workload};
 use crate::fate::{Fate, dropped, other_family, to_namespace};
+use crate::fixtures::{API, DB, RED, RED_DOMAIN, UNREACHABLE, WEB, Workload};
 use crate::frames::{Tunnel, icmp_error, udp4, udp6};
 use crate::harness::{Context, Harness};
 use crate::rules::is_forwarded;

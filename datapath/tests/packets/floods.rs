@@ -2,11 +2,11 @@
 
 use datapath_common::{FLOW_FLOOD, Peer, Reason, SEGMENT_FLOOD, Segment, mapped};
 
+use crate::fate::{DROPPED, Drops, REDIRECTED};
 use crate::fixtures::{
     self, ALL_NODES, ALL_NODES_MAC, API, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_B, HOST_B_V4, HOST_C, MTU, RED,
     RED_DOMAIN, UNSPECIFIED, VM, WEB, Workload, member, member_host,
 };
-use crate::fate::{DROPPED, Drops, REDIRECTED};
 use crate::frames::{Tunnel, echo4, ethernet, icmp_error, icmp6, ip4, udp4, udp4_ports, udp6, vlan};
 use crate::harness::{Context, Harness, peer_b4, peer_b6};
 use crate::sniffer::Sniffer;

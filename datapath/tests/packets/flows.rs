@@ -2,8 +2,8 @@
 
 use datapath_common::{ConnectionKey, FLOW_ENCAPSULATE, Flow, Peer, Reason, Station, StationKey, TELL, mapped, slot};
 
-use crate::fixtures::{self, API, DB, HERE_V4, HOST_C_V4, MTU, RED, RED_DOMAIN, UNREACHABLE, VM, WEB, Workload};
 use crate::fate::{Fate, dropped, other_family, to_host_side, to_namespace, too_big};
+use crate::fixtures::{self, API, DB, HERE_V4, HOST_C_V4, MTU, RED, RED_DOMAIN, UNREACHABLE, VM, WEB, Workload};
 use crate::frames::{CE, ECT_0, Tunnel, echo4, echo6, ip4, sctp4, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness, peer_b4, peer_b6};
 

@@ -2,11 +2,11 @@
 
 use datapath_common::{Port, Reason, Settings};
 
+use crate::fate::{Fate, dropped, to_host_side, to_namespace, too_big};
 use crate::fixtures::{
     self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BLUE_ONLY, BROADCAST, DB, DENIED, DENIED_DOMAIN, HOST_SIDE, MTU, RED,
     RED_DOMAIN, UNASSIGNED, UNREACHABLE, UNSPECIFIED, UNUSED_VNI, VM, WEB, Workload, link_local,
 };
-use crate::fate::{Fate, dropped, to_host_side, to_namespace, too_big};
 use crate::frames::{icmp6, ip4, ip6, tcp4, udp4, udp4_ports, udp6, udp6_ports, vlan};
 use crate::harness::{Context, Harness};
 
@@ -151,7 +151,12 @@ fn spoofed_sources_are_dropped() {
             ),
             (
                 "no address, an echo request to all",
-                icmp6((WEB.mac, ALL_NODES_MAC), (UNSPECIFIED, fixtures::ALL_NODES), 128, &[0; 4]),
+                icmp6(
+                    (WEB.mac, ALL_NODES_MAC),
+                    (UNSPECIFIED, fixtures::ALL_NODES),
+                    128,
+                    &[0; 4],
+                ),
                 dropped(Reason::SourceAddress),
             ),
         ],

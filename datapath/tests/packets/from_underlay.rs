@@ -2,11 +2,11 @@
 
 use datapath_common::{Reason, Settings};
 
+use crate::fate::{Fate, other_family, to_host_side, to_namespace};
 use crate::fixtures::{
     self, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, DENIED, DENIED_DOMAIN, HERE_V4, HERE_V6, HOST_B_V6,
     HOST_C_V4, RED, RED_DOMAIN, STRANGER_V4, STRANGER_V6, UNASSIGNED, UNREACHABLE, UNUSED_VNI, VM, WEB, Workload,
 };
-use crate::fate::{Fate, other_family, to_host_side, to_namespace};
 use crate::frames::{
     CE, ECT_0, ECT_1, NOT_ECT, Tunnel, ethernet, icmp6, ip4, ip6, neighbour, solicitation, udp4, udp4_ports, udp6,
     udp6_ports, vlan,

@@ -2,10 +2,10 @@
 
 use datapath_common::{Peer, Reason, SEGMENT_GENEVE, Segment, slot};
 
+use crate::fate::{Fate, other_family, to_namespace};
 use crate::fixtures::{
     self, API, DB, GENEVE, HERE_MAC, HERE_V4, HERE_V6, HOST_B, HOST_B_V4, HOST_B_V6, NEXT_HOP_MAC, RED, RED_DOMAIN, WEB,
 };
-use crate::fate::{Fate, other_family, to_namespace};
 use crate::frames::{CE, ECT_0, Tunnel, ip4, udp4, udp6};
 use crate::harness::{Context, Harness, peer_b6};
 use crate::outer::with_valid_checksum;

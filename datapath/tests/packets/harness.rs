@@ -19,9 +19,9 @@ use datapath_common::{
     program_array, slot,
 };
 
-use crate::fixtures::{self, Workload};
 use crate::devices::Devices;
 use crate::fate::Drops;
+use crate::fixtures::{self, Workload};
 
 /// The loaded programs and their maps.
 pub(crate) struct Harness {
@@ -302,7 +302,13 @@ impl Harness {
             );
         }
         for vni in [fixtures::RED, fixtures::DENIED] {
-            for workload in [fixtures::WEB, fixtures::API, fixtures::VM, fixtures::DB, fixtures::UNREACHABLE] {
+            for workload in [
+                fixtures::WEB,
+                fixtures::API,
+                fixtures::VM,
+                fixtures::DB,
+                fixtures::UNREACHABLE,
+            ] {
                 self.station(vni, workload);
             }
         }

@@ -2,8 +2,8 @@
 
 use datapath_common::{Reason, SLOT_FROM_ENDPOINT, SLOT_FROM_UNDERLAY, SLOT_TO_ENDPOINT, Settings};
 
-use crate::fixtures::{self, API, DB, MARK, RED, WEB};
 use crate::fate::{Fate, dropped, to_namespace};
+use crate::fixtures::{self, API, DB, MARK, RED, WEB};
 use crate::frames::{Tunnel, udp4};
 use crate::harness::{Context, Harness};
 

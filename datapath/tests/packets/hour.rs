@@ -19,10 +19,10 @@ use aya::programs::{TestRun as _, TestRunOptions};
 use datapath_common::connection::State;
 use datapath_common::{AUDIT_CONNECTIONS_FULL, Port, Reason, slot};
 
-use crate::fixtures::{self, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::clock::Clock;
 use crate::connections::key;
 use crate::fate::REDIRECTED;
+use crate::fixtures::{self, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags};
 use crate::harness::Harness;
 use crate::rules::{ALLOW, set_rules};

@@ -19,11 +19,11 @@ mod namespace;
 #[path = "../wire/tap.rs"]
 mod tap;
 
-mod fixtures;
 mod clock;
 mod devices;
 mod differential;
 mod fate;
+mod fixtures;
 mod frames;
 mod harness;
 mod linear;

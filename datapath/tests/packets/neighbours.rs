@@ -3,10 +3,10 @@
 use datapath_common::{Port, Reason};
 use etherparse::ArpOperation;
 
+use crate::fate::{Fate, dropped, to_host_side};
 use crate::fixtures::{
     self, API, BLUE_ONLY, BROADCAST, DB, HOST_SIDE, RED, RED_DOMAIN, UNASSIGNED, UNSPECIFIED, WEB, Workload, link_local,
 };
-use crate::fate::{Fate, dropped, to_host_side};
 use crate::frames::{advertisement, arp, ethernet, icmp6, icmp6_hops, ip6, link_option, neighbour, solicitation};
 use crate::harness::Harness;
 

@@ -2,8 +2,8 @@
 
 use datapath_common::{FragmentState, Neighbour, Reason, mapped};
 
-use crate::fixtures::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, dropped, to_namespace};
+use crate::fixtures::{API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload};
 use crate::frames::{Tunnel, echo6, icmp_error, ip4, ip6, tcp4, tcp4_flags, tcp6, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness};
 

@@ -3,8 +3,8 @@
 use aya::maps::{MapData, PerCpuHashMap};
 use datapath_common::{AUDIT_VXLAN_RESERVED, Count, KERNEL_STRICT, MemberKey, Reason, Settings};
 
-use crate::fixtures::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
 use crate::fate::{Fate, other_family, to_namespace};
+use crate::fixtures::{self, API, DB, HERE_V4, HERE_V6, RED, RED_DOMAIN};
 use crate::frames::{Tunnel, udp4, udp6, with_ttl};
 use crate::harness::{Context, Harness};
 

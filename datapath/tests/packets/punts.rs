@@ -9,9 +9,9 @@ use datapath_common::connection::State;
 use datapath_common::punt::{KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
 use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, PORT_STANDBY, Port, Reason};
 
-use crate::fixtures::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::connections::key;
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
+use crate::fixtures::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::frames::{ethernet, ip4, udp4, udp4_ports, udp6_ports};
 use crate::harness::{Context, Harness};
 use crate::rules::{ALLOW, DENY, set_rules};

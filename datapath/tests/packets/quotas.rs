@@ -6,9 +6,9 @@ use datapath_common::{
     LimitKey, RATE_CONNECTIONS, Reason,
 };
 
-use crate::fixtures::{API, DB, RED, WEB, Workload};
 use crate::connections::key;
 use crate::fate::{dropped, to_namespace};
+use crate::fixtures::{API, DB, RED, WEB, Workload};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags, udp4, udp4_ports};
 use crate::harness::{Context, Harness};
 use crate::rules::{ALLOW, DENY, is_forwarded, set_rules};

@@ -4,8 +4,8 @@
 use aya::maps::{HashMap, MapData};
 use datapath_common::{FLOW_ENCAPSULATE, Flow, FlowKey};
 
-use crate::fixtures::{API, BLUE_DOMAIN, HOST_B, UNREACHABLE, VM, WEB};
 use crate::fate::to_namespace;
+use crate::fixtures::{API, BLUE_DOMAIN, HOST_B, UNREACHABLE, VM, WEB};
 use crate::frames::{udp4, udp6};
 use crate::harness::{Context, Harness};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use datapath_common::{Peer, Port, ROUTE_BLACKHOLE, Reason, Route, Segment, mapped, slot};
 
+use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::fixtures::{
     self, API, APP, FAR_GATEWAY, GATEWAY, GREEN, HOST_B, RED, RED_DOMAIN, ROUTER_MAC, STORE, UNASSIGNED, VACANT, WEB,
     Workload,
 };
-use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{
     arp, echo4, echo6, icmp_error, ip4, ip6, link_option, neighbour, routed, solicitation, udp4, udp4_ports, udp6,
     udp6_ports, with_ttl,

@@ -5,9 +5,9 @@ use datapath_common::{
     Reason, Rule, mapped, slot,
 };
 
-use crate::fixtures::{API, DB, RED, RED_DOMAIN, VM, WEB};
 use crate::connections::key;
 use crate::fate::Fate;
+use crate::fixtures::{API, DB, RED, RED_DOMAIN, VM, WEB};
 use crate::frames::{echo4, echo6, ip4, tcp4, udp4, udp4_ports, udp6};
 use crate::harness::{Context, Harness, domain_without_rules};
 /// The policy groups of the test workloads.

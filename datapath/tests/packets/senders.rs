@@ -2,9 +2,9 @@
 
 use datapath_common::DOMAIN_ALLOW;
 
-use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::chain::{EGRESS, INGRESS, PACKET, TestFunction, VERSION, install_chain, remove_functions, set_chains};
 use crate::fate::Fate;
+use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
 use crate::frames::{Tunnel, ethernet, udp4_ports};
 use crate::harness::{Context, Harness};
 use crate::punts;
@@ -12,7 +12,11 @@ use crate::punts;
 #[test]
 fn function_context_names_the_current_sender() {
     let Some(mut harness) = Harness::new() else { return };
-    harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &[&WEB, &API, &VM].map(fixtures::member));
+    harness.set_flood_targets(
+        RED,
+        fixtures::segment(RED_DOMAIN),
+        &[&WEB, &API, &VM].map(fixtures::member),
+    );
     let mut count = TestFunction::new("count");
     let counts = install_chain(&mut harness, 0, &[(&count, 0)]);
     set_chains(&mut harness, RED_DOMAIN, DOMAIN_ALLOW, counts, counts);

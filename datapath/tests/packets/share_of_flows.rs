@@ -4,8 +4,8 @@
 use aya::maps::Map;
 use datapath_common::{Bucket, LIMIT_FLOWS, LimitKey, RATE_CONNECTIONS, RATE_FLOWS, Rate};
 
-use crate::fixtures::{API, DB, RED, VM, WEB, Workload};
 use crate::fate::{Fate, REDIRECTED, to_host_side, to_namespace};
+use crate::fixtures::{API, DB, RED, VM, WEB, Workload};
 use crate::frames::{Tunnel, tcp4_flags, udp4_ports};
 use crate::harness::{Context, Harness};
 use crate::rules::is_forwarded;

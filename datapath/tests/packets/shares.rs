@@ -8,9 +8,9 @@ use datapath_common::{
     RATE_BROADCAST, Reason, mapped,
 };
 
-use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload, member};
 use crate::connections::key;
 use crate::fate::{DROPPED, dropped, to_namespace};
+use crate::fixtures::{self, API, BROADCAST, DB, RED, RED_DOMAIN, WEB, Workload, member};
 use crate::frames::{Tunnel, tcp4_back, tcp4_flags, udp4, udp4_ports};
 use crate::harness::{Context, Harness};
 use crate::oddities::fragment4;

@@ -4,11 +4,11 @@ use datapath_common::{
     ACTION_ALLOW, ANY, Domain, Hop, MemberKey, Neighbour, ROUTE_VIA, Reason, Route, Rule, mapped, slot,
 };
 
+use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::fixtures::{
     self, API, APP, DB, FAR_GATEWAY, GREEN, HERE_V4, HOST_C_V4, RED, RED_DOMAIN, SHOP, STORE, UNASSIGNED, UNREACHABLE,
     VACANT, VM, WEB, Workload,
 };
-use crate::fate::{Fate, dropped, to_host_side, to_namespace};
 use crate::frames::{Tunnel, arp, tcp4_flags, udp4, udp6};
 use crate::harness::{Context, Harness, domain_without_rules};
 use crate::routes::router_harness;
@@ -223,7 +223,11 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
         vec![
             ("to a namespace", udp4(&WEB, &VM.with(API.v4, API.v6)), to_api.clone()),
             ("to another host", udp6(&WEB, &DB.with(API.v4, API.v6)), to_api.clone()),
-            ("for the router", udp4(&WEB, &VM.with(fixtures::GATEWAY.v4, VM.v6)), to_api),
+            (
+                "for the router",
+                udp4(&WEB, &VM.with(fixtures::GATEWAY.v4, VM.v6)),
+                to_api,
+            ),
         ],
     );
 }

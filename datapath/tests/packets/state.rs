@@ -233,7 +233,10 @@ impl Harness {
 
     /// Connects red's two segments with a router, and adds the second segment's workloads.
     pub(crate) fn router(&mut self) {
-        for (vni, gateway) in [(fixtures::RED, fixtures::GATEWAY), (fixtures::GREEN, fixtures::FAR_GATEWAY)] {
+        for (vni, gateway) in [
+            (fixtures::RED, fixtures::GATEWAY),
+            (fixtures::GREEN, fixtures::FAR_GATEWAY),
+        ] {
             self.station(vni, gateway);
             for address in gateway.addresses() {
                 let router = Neighbour {

@@ -9,8 +9,8 @@ use datapath_common::step::{LEG_LIST_SHIFT, STEP_OPEN, STEP_STATEFUL, STEP_WRITE
 use datapath_common::{Reason, mapped};
 use etherparse::PacketBuilder;
 
-use crate::fixtures::{API, DB, MARK, RED, RED_DOMAIN, WEB, Workload};
 use crate::fate::{Fate, REDIRECTED, dropped, to_namespace};
+use crate::fixtures::{API, DB, MARK, RED, RED_DOMAIN, WEB, Workload};
 use crate::frames::{Tunnel, tcp4, tcp6, udp4, udp4_ports, udp6, udp6_ports, with_ttl};
 use crate::harness::{Context, Harness};
 use crate::namespace::Bpffs;

@@ -2,8 +2,8 @@
 
 use datapath_common::Reason;
 
-use crate::fixtures::{API, BROADCAST, DB, RED, WEB};
 use crate::fate::{Fate, dropped};
+use crate::fixtures::{API, BROADCAST, DB, RED, WEB};
 use crate::frames::{Tunnel, arp, solicitation, tcp4, udp4, udp6};
 use crate::harness::{Context, Harness};
 

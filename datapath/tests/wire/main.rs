@@ -30,6 +30,7 @@ mod carriers;
 mod container_router;
 mod dissection;
 mod forwarding;
+mod gso;
 mod interoperation;
 mod multicast;
 mod neighbours_on_hooks;
@@ -38,7 +39,6 @@ mod other_kernels;
 mod routed;
 mod scale;
 mod sizes;
-mod gso;
 
 /// Whether the running kernel's (major, minor) version is at least `series`.
 fn kernel_is_at_least(series: (u32, u32)) -> bool {

@@ -7,8 +7,8 @@ use membership::id::NodeId;
 use membership::pki::Leaf;
 use membership::service::{Liveness, Membership, init, join};
 
-use crate::lab::{DEADLINE, Host, counter, label, until, wait_for_liveness, write};
 use crate::admission::now;
+use crate::lab::{DEADLINE, Host, counter, label, until, wait_for_liveness, write};
 
 /// A certificate lifetime short enough to observe renewals.
 const SHORT: Duration = Duration::from_secs(6);

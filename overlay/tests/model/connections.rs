@@ -3,8 +3,8 @@
 use overlay::forwarding::{Action, Rule};
 
 use crate::campus::{at, campus, default_deny_with, outcome, port};
-use crate::policy::{egress, ingress};
 use crate::packets::{ACK, CLIENT_PORT, FIN, Packets, RST, SERVER_PORT, SYN};
+use crate::policy::{egress, ingress};
 
 /// Allows only web to open connections to app.
 fn one_way() -> Vec<Rule> {

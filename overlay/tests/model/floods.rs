@@ -11,8 +11,8 @@ use crate::campus::{LAN, ROUTER, campus, mac_of, modify, outcome, port, vni};
 use crate::fabric::{label, mac, sent};
 use crate::frames::{BROADCAST, patched};
 use crate::lab::node;
-use crate::policy::{egress, ingress};
 use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT};
+use crate::policy::{egress, ingress};
 
 const UNKNOWN: [u8; 6] = [2, 0, 0, 0, 0x77, 0x77];
 

@@ -4,8 +4,8 @@ use overlay::forwarding::{Action, Protocol, Rule};
 use overlay::model::Model;
 
 use crate::campus::{at, campus, default_deny_with, outcome, port};
-use crate::policy::{egress, ingress};
 use crate::packets::{CLIENT_PORT, Packets, SERVER_PORT};
+use crate::policy::{egress, ingress};
 
 const UDP: u8 = 17;
 const TCP: u8 = 6;

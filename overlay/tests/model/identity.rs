@@ -10,8 +10,8 @@ use crate::campus::{DMZ, at, campus, mac_of, modify, net, outcome, port};
 use crate::fabric::{label, received, sent};
 use crate::frames::{BROADCAST, tunnelled};
 use crate::lab::node;
-use crate::policy::{egress, ingress};
 use crate::packets::{ACK, CLIENT_PORT, Packets, SERVER_PORT, SYN};
+use crate::policy::{egress, ingress};
 
 /// Sets these rules, and keeps default allow.
 fn default_allow_with(rules: &[Rule]) -> impl Fn(&mut Forwarding) + use<> {

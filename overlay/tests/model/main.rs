@@ -24,8 +24,8 @@ mod identity;
 #[path = "../lab/mod.rs"]
 mod lab;
 mod neighbours;
+mod packets;
 mod policy;
 mod port;
 mod routing;
-mod packets;
 mod underlay;

@@ -23,9 +23,9 @@
 
 mod cases;
 mod change;
+mod comparison;
 mod counts;
 mod draft;
-mod uncovered_drops;
 mod flow;
 mod functions;
 mod hosts;
@@ -40,9 +40,9 @@ mod routes;
 mod rules;
 mod run;
 mod scene;
-mod comparison;
 mod statistics;
 mod tunnel;
+mod uncovered_drops;
 mod workloads;
 mod world;
 

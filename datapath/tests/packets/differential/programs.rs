@@ -19,18 +19,18 @@ use datapath_common::{
 use nix::sched::{CloneFlags, setns, unshare};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::fixtures;
 use crate::chain::{self, TestFunction};
+use crate::fixtures;
 use crate::harness::{Context, Harness};
 use crate::namespace::must;
 
 use super::change::Changed;
+use super::comparison::{Copies, Observed, Setting};
 use super::counts::Counts;
 use super::flow::TestPacket;
 use super::functions;
 use super::hosts::{GENEVE, HERE, UNDERLAY_MTU, VXLAN, node, tunnel_ends};
 use super::run::{Expected, Programs};
-use super::comparison::{Copies, Observed, Setting};
 use super::world::{Entrance, World};
 
 /// The programs' return values: `TC_ACT_UNSPEC` and `TC_ACT_SHOT`.

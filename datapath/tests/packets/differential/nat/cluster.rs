@@ -13,10 +13,10 @@ use overlay::model::nat::{Dropped, Flow, Party, Ports};
 
 use super::domains::domain;
 use super::packets::{Shape, build};
-use crate::fixtures::{self, LOOPBACK};
 use crate::differential::hosts::{B, GENEVE, HERE, VXLAN, node, tunnel_ends, vtep};
 use crate::differential::plan::{Endpoint, Plan};
 use crate::differential::programs::address;
+use crate::fixtures::{self, LOOPBACK};
 use crate::harness::{Context, Harness, peer_b4};
 
 const HOSTS: [u8; 2] = [HERE, B];

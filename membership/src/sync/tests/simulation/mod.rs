@@ -5,16 +5,16 @@
 
 mod agreement;
 mod clients;
+mod clones;
 mod dialling;
-mod malicious_relay;
+mod faults;
 mod loss;
+mod malicious_relay;
 mod own;
 mod removal;
 mod scenarios;
 mod seeds;
 mod storms;
-mod faults;
-mod clones;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
