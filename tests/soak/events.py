@@ -59,6 +59,8 @@ class Events:
             await tenant.apply()
             await tenant.await_backends()
             await asyncio.sleep(DWELL)
+        # The other tenant's former backend is included, because this sample reads its counters too.
+        await self.excuse_health_checks([guest for each in self.tenants for guest in each.with_role("spare")])
 
     async def replace_backend(self, tenant, random):
         old = random.choice(tenant.with_role("web"))
@@ -141,13 +143,15 @@ class Events:
             await lab.lab_sh("stop", host)
             await lab.lab_sh("start", host)
             await lab.fabricctl(host, "status --wait")
-            # The retransmissions of an interrupted health check would count against later events.
-            checks = " or ".join(f"dst [{router}]" for router in inner(BACK, 1))
             guests = [guest for tenant in self.tenants for guest in tenant.guests if guest.host == host]
-            backends = [guest for guest in guests if guest.role in ("web", "bulk")]
-            await lab.concurrently(lab.run(guest.name, "ss", "--kill", "--tcp", "--all", checks) for guest in backends)
-            await self.recorder.sample(uncounted=backends)
+            await self.excuse_health_checks([guest for guest in guests if guest.role in ("web", "bulk")])
         await self.await_active(PREFERRED_NODE)
+
+    async def excuse_health_checks(self, backends):
+        """Ends interrupted health checks, whose retransmissions would count against this and later events."""
+        checks = " or ".join(f"dst [{router}]" for router in inner(BACK, 1))
+        await lab.concurrently(lab.run(guest.name, "ss", "--kill", "--tcp", "--all", checks) for guest in backends)
+        await self.recorder.sample(uncounted=backends)
 
     async def power_off(self):
         # Requests are attributed by their start, so those in flight at the cut must have started in this phase.
