@@ -235,7 +235,7 @@ fn claim_survives_anchor_removal(lab: &Lab) -> Result<()> {
     let log = lab.host_folder("fab2").join("log");
     eventually("the third anchor witnesses the claim", || {
         ensure!(
-            std::fs::read_to_string(&log)?.contains("other anchors witness"),
+            std::fs::read_to_string(&log)?.contains("additional anchors signed"),
             "not yet"
         );
         Ok(())
