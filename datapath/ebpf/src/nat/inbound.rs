@@ -195,6 +195,7 @@ fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
     }
     let service = balance::service(walk).ok_or(Reason::NoTranslation)?;
     if is_direct(walk) {
+        search::forget_backend(walk);
         balance::choose_sticky(walk, service)?;
     } else if frame_kind(walk) == FRAME_DIRECT {
         let chosen = chosen_address(walk).ok_or(Reason::NoBackend)?;

@@ -40,18 +40,21 @@ const OPTION_TIMESTAMPS: u8 = 8;
 pub fn is_free(walk: &mut Walk) -> bool {
     let snat = walk.nat.search.flags & TRANSLATION_SNAT != 0;
     let tcp = walk.key.protocol == protocol::TCP.into();
-    // An untranslated connection may have the tuple.
-    if !snat && (!tcp || walk.is_syn()) && entries::state(&walk.nat.leaves, walk.now) == Found::Open {
-        return false;
-    }
     let search = &walk.nat.search;
     let (scarce, last_resort) = (search.scarce || search.attempts >= FRESH_ATTEMPTS, search.last_resort);
     if tcp && !last_resort && !server_accepts(walk, scarce) {
         return false;
     }
-    let free = match entries::find(walk) {
+    let found = entries::find(walk);
+    // The same socket's previous connection has left the entry.
+    let own = found == Found::Stale && equal(&walk.nat.entry.opposite, &walk.nat.subject);
+    // An untranslated connection may have the tuple.
+    if !snat && !own && (!tcp || walk.is_syn()) && entries::state(&walk.nat.leaves, walk.now) == Found::Open {
+        return false;
+    }
+    let free = match found {
         Found::Missing => return true,
-        Found::Stale if !snat || equal(&walk.nat.entry.opposite, &walk.nat.subject) => true,
+        Found::Stale if !snat || own => true,
         Found::Stale => elapsed(walk.nat.entry.created, walk.now) >= TRANSLATION_GRACE,
         Found::Closed => scarce || last_resort,
         Found::Open => snat && is_finished_udp(walk, scarce || last_resort),

@@ -69,6 +69,14 @@ pub fn to_former_holder(walk: &mut Walk, external: &External) -> bool {
         })
 }
 
+/// Forgets the previous connection of a SYN's tuple. Its SYN-ACK may leave through another node and teach this one nothing.
+#[inline(never)]
+pub fn forget_backend(walk: &Walk) {
+    if walk.is_syn() && STATION_CHOICES.get_ptr(&walk.nat.subject).is_some() {
+        let _ = STATION_CHOICES.remove(&walk.nat.subject);
+    }
+}
+
 /// Sends a TCP segment for a load balancer to the learned backend, and returns whether there is one.
 #[inline(never)]
 pub fn to_known_backend(walk: &mut Walk) -> Result<bool, Reason> {

@@ -159,7 +159,7 @@ impl Cluster {
             [macs.as_flattened(), &ether_type, &build(sent, shape, 64)].concat(),
             false,
         );
-        for _ in 0..4 {
+        for _ in 0..6 {
             let (harness, _) = &self.hosts[host];
             harness.clear_trace();
             frame = harness.run(hook, &frame, Context::default()).unwrap().1;

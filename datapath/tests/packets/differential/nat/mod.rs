@@ -7,7 +7,9 @@ mod packets;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
+use datapath_common::nat::SEARCH_FAILURES;
 use overlay::model::nat::{Connections, Flow, outcomes};
 
 use self::cluster::Cluster;
@@ -16,6 +18,8 @@ use self::packets::{Shape, build, parse};
 use super::hosts::{B, tunnel_ends};
 use super::plan::addresses;
 use super::rng::Rng;
+
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 struct Run<'a> {
     cluster: &'a mut Cluster,
@@ -88,6 +92,48 @@ fn mid_stream_packet_of_a_migrated_client_gets_its_reply() {
         let mut send = |flow: &Flow| cluster.send(flow, Shape::Data).map(|it| parse(it.party, &it.packet));
         let received = send(&sent).unwrap();
         assert_eq!(send(&received.reversed()), Ok(sent.reversed()));
+    }
+}
+
+/// Both ends may close at the same moment, and conntrack may then see only one FIN.
+#[test]
+fn port_of_a_half_closed_connection_to_a_load_balancer_is_kept() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    for port in 50_000..50_010 {
+        let sent = Flow {
+            destination: (addresses(0, INTERNAL)[0], 80).into(),
+            ..outbound(&cluster, port)
+        };
+        let mut send = |flow: &Flow, shape| cluster.send(flow, shape).map(|it| parse(it.party, &it.packet));
+        let received = send(&sent, Shape::Syn).unwrap();
+        send(&received.reversed(), Shape::SynAck).unwrap();
+        send(&sent, Shape::Data).unwrap();
+        send(&sent, Shape::Fin).unwrap();
+        assert_eq!(send(&sent, Shape::Syn), Ok(received));
+    }
+}
+
+/// During a failover the SYN-ACK may leave through another gateway node, so this one learns nothing from it.
+#[test]
+fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    let flows = (40_000..40_020).map(|port| Flow {
+        party: None,
+        protocol: 6,
+        source: ([198, 51, 100, 7], port).into(),
+        destination: (external(0, SERVICE)[0], 80).into(),
+    });
+    let mut send = |flow: &Flow, shape| cluster.send(flow, shape).map(|it| parse(it.party, &it.packet));
+    // A connection counts as lost when its retransmission finds no backend either.
+    for _ in 0..SEARCH_FAILURES {
+        flows.clone().for_each(|it| assert!(send(&it, Shape::Data).is_err()));
+        std::thread::sleep(RETRANSMISSION_TIMEOUT);
+    }
+    for sent in flows {
+        let received = send(&sent, Shape::Syn).unwrap();
+        assert_eq!(send(&sent, Shape::Data), Ok(received));
     }
 }
 

@@ -16,6 +16,7 @@ pub(super) enum Shape {
     Syn,
     SynAck,
     Data,
+    Fin,
     FirstFragment,
     LastFragment,
     /// An ICMP error about a packet of the other direction.
@@ -33,6 +34,7 @@ pub(super) fn build(flow: &Flow, shape: Shape, ttl: u8) -> Vec<u8> {
     let tcp = TcpHeader {
         syn: matches!(shape, Shape::Syn | Shape::SynAck),
         ack: shape != Shape::Syn,
+        fin: shape == Shape::Fin,
         ..TcpHeader::new(from, to, 1, 1000)
     };
     let written = match (shape, flow.protocol) {
