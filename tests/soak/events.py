@@ -111,16 +111,15 @@ class Events:
         """Starts a container that sends a burst at once, and deletes it."""
         container, host = Machine(f"{tenant.name}-container-{next(container_serials)}"), random.choice(lab.HOSTS)
         await lab.add_namespace(container.name)
-        self.recorder.containers.append(container)
+        # A debug build on a busy machine may hold SYNs for over a second while it allocates ports. It must drop none.
+        if self.long:
+            self.recorder.containers.add(container)
         await cni("ADD", tenant, host, container)
         path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses))
-        if not self.long:
-            # A debug build may need a second to allocate both the first port block and those for the burst.
-            await self.load.curl("burst", path, f"http://{path.url_host}/page")
         await self.load.burst(path)
         await self.recorder.sample()
         await cni("DEL", tenant, host, container)
-        self.recorder.containers.remove(container)
+        self.recorder.containers.discard(container)
         await container.remove()
 
     async def edit_policies(self, tenant, _random):

@@ -37,7 +37,7 @@ class Recorder:
     def __init__(self, tenants):
         self.tenants = tenants
         self.hosts = list(lab.HOSTS)
-        self.containers = []
+        self.containers = set()
         self.phases = [Phase("set-up", time.monotonic())]
         self.successes = Counter()
         self.failures = []
@@ -77,7 +77,7 @@ class Recorder:
                     drops[row["reason"], host, f"{row['domain'] or '-'}/{row['endpoint'] or '-'}"] += row["packets"]
                 self.phases[-1].drops += self.growth(host, drops)
             machines = [machine for tenant in self.tenants for machine in [tenant.outside, *tenant.guests]]
-            for machine in machines + self.containers:
+            for machine in [*machines, *self.containers]:
                 if machine.name in lab.namespaces:
                     counters = machine.counters()
                     current = Counter({(machine.name, name): counters[name] for name in RETRANSMISSION_COUNTERS})
