@@ -95,6 +95,9 @@ def counters(recorder):
         permitted = BACKGROUND_DROPS | PERMITTED_DROPS.get(phase.event, set())
         if phase.started < aftermath_end:
             permitted |= AFTERMATH_DROPS
+        if previous.event == "migrate":
+            # A migrated backend may still retransmit to a health check of its previous host.
+            permitted |= {"router_port"}
         drops += [(phase, " ".join(key), count) for key, count in phase.drops.items() if key[0] not in permitted]
     yield "planned changes cause no TCP retransmission timeout", by_event(recorder, retransmissions)
     yield "every drop is explained by its event", by_event(recorder, drops)
