@@ -45,7 +45,19 @@ declare namespace Api {
             attachment?: { name: string; state: string };
             active?: string;
             backends?: { endpoint: string; state: string }[];
+            quota?: QuotaUse[];
         };
+    }
+
+    interface QuotaUse {
+        resource: string;
+        used: number;
+        limit: number;
+    }
+
+    interface Selector {
+        matchLabels?: Record<string, string>;
+        matchExpressions?: { key: string; operator: "In" | "NotIn" | "Exists" | "DoesNotExist"; values?: string[] }[];
     }
 
     interface Change {
@@ -96,6 +108,7 @@ declare namespace Api {
         original_destination?: FlowEnd;
         state: string;
         reason?: string;
+        step?: { chain: string; index: number; name: string; blocked_name: string | null };
         sent: Traffic | null;
         received: Traffic | null;
         rules: Rule[];

@@ -2,7 +2,7 @@
 
 import { get, latestOnly, poll } from "./api.js";
 import { html } from "./dom.js";
-import { bytes, count, socketAddress } from "./format.js";
+import { bytes, count, objectId, service, socketAddress } from "./format.js";
 import { href } from "./route.js";
 import { badge, field, form, load, notice, partialNotice, placeholder, small, table } from "./widgets.js";
 
@@ -57,17 +57,40 @@ function row(flow) {
         endCell(flow.source, "as", flow.translated_source),
         endCell(flow.destination, "via", flow.original_destination),
         flow.protocol,
-        flow.reason ? badge("bad", flow.reason) : badge(flow.state === "established" ? "good" : "plain", flow.state),
-        flow.rules.map(({ direction, allows, policy, index }) =>
-            small(policy ? `${policy} ${direction}[${index}]` : `default ${direction}`, allows ? ": allow" : ": deny")),
+        stateCell(flow),
+        ruleLines(flow),
         ...[flow.sent, flow.received].map((it) => (it ? [bytes(it.bytes), small(count(it.packets, "packet"))] : "–")),
         flow.hosts.join(", "),
         traceLink(flow),
     ];
 }
 
+/** The state, or the reason of a drop and the chain step that decided it. @param {Api.Flow} flow */
+export function stateCell({ state, reason, step }) {
+    const tone = reason || state === "denied" ? "bad" : state === "established" ? "good" : "plain";
+    return [
+        badge(tone, reason ?? state),
+        step && small(`${step.name} in `, objectLink("Chain", step.chain), ` steps[${step.index}]`),
+        step?.blocked_name && small("blocked ", html("bdi", {}, step.blocked_name)),
+    ];
+}
+
+/** Gives the outcome, because a flow does not say whether its rule's action is `deny` or `reject`. @param {Api.Flow} flow */
+export function ruleLines({ rules }) {
+    return rules.map(({ direction, allows, policy, index }) => small(
+        policy ? objectLink("SecurityPolicy", policy) : "default",
+        policy ? ` ${direction}[${index}]` : ` ${direction}`,
+        allows ? ": allowed" : ": denied"));
+}
+
+/** @param {string} kind @param {string} name */
+function objectLink(kind, name) {
+    const selected = objectId({ kind, name });
+    return html("a", { href: href("topology", { selected }), "data-key": selected }, name);
+}
+
 /** @param {Api.FlowEnd} end @param {string} preposition @param {Api.FlowEnd} [translation] */
-function endCell(end, preposition, translation) {
+export function endCell(end, preposition, translation) {
     return [
         end.name && html("strong", {}, end.name, " "),
         socketAddress(end),
@@ -76,11 +99,7 @@ function endCell(end, preposition, translation) {
 }
 
 /** @param {Api.Flow} flow */
-function traceLink({ protocol, source, destination, original_destination: target = destination }) {
-    const url = href("trace", {
-        source: source.address,
-        destination: target.address,
-        protocol: ["tcp", "udp", "sctp"].includes(protocol) ? `${protocol}/${target.port}` : protocol,
-    });
+export function traceLink({ protocol, source, destination, original_destination: target = destination }) {
+    const url = href("trace", { source: source.address, destination: target.address, protocol: service(protocol, target.port) });
     return html("a", { href: url, "data-key": `${source.port}${url}` }, "Trace");
 }

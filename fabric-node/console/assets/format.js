@@ -25,6 +25,9 @@ export function socketAddress({ address, port }) {
     return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
 }
 
+/** As `tcp/443` or `icmp`. @param {string} protocol @param {number} port */
+export const service = (protocol, port) => (["tcp", "udp", "sctp"].includes(protocol) ? `${protocol}/${port}` : protocol);
+
 /** JSON data in YAML's layout, for reading only: strings are not quoted. @type {(value: any) => string} */
 export function yaml(value) {
     if (!isBlock(value)) {

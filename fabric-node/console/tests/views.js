@@ -96,7 +96,7 @@ browserSuite("views", () => {
         await page.goto("#/drops?domain=shop&from=web-1&to=db");
         await see(page, ".placeholder", "No recent drops");
         assert.throws(() => lab("workload", "shop-web-1", "--", "ping", "-c", "3", "-i", "0.1", "-W", "0.1", "10.1.1.11"));
-        await see(page, "tbody tr", "db ingress[1]: deny");
+        await see(page, "tbody tr", "db ingress[1]: denied");
         await follow(page, "Trace");
         await follow(page, "SecurityPolicy/db created by");
         await see(page, "ins", "action: deny");
