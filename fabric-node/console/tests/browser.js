@@ -47,6 +47,24 @@ export const box = (page, id) => page.locator(`.box[data-key="${id}"]`);
 
 export const follow = (page, name) => page.locator("main").getByRole("link", { name }).first().click();
 
+/** Edits the answers to the requests whose URL matches. */
+export const rewrite = (page, url, edit) => page.route(url, async (route) => route.fulfill({ json: edit(await (await route.fetch()).json()) }));
+
+/** Answers the requests for connections and drops. */
+export const simulateFlows = (page, flows, coverage) => page.route(/\/v1\/.*\/flows/, (route) => {
+    const dropped = route.request().url().includes("dropped=true");
+    const listed = flows.filter(({ state }) => (state === "dropped") === dropped);
+    return route.fulfill({ json: { flows: listed, more: false, partial: false, unreachable: [], ...coverage } });
+});
+
+/** A flow between ends written as `ADDRESS` or `ADDRESS NAME`. */
+export function flow(from, to, service, fields) {
+    const [protocol, port = 7] = service.split("/");
+    const end = (text, number) => ({ address: text.split(" ")[0], name: text.split(" ")[1] ?? null, port: Number(number) });
+    const rest = { last_seen: "2026-01-01T00:00:00Z", hosts: ["fab2"], state: "established", sent: null, received: null, rules: [] };
+    return { protocol, source: end(from, 40000), destination: end(to, port), ...rest, ...fields };
+}
+
 /** Fills fields by their labels, and presses Enter. */
 export async function submit(page, fields) {
     for (const [label, value] of Object.entries(fields)) await page.getByLabel(label, { exact: true }).fill(value);

@@ -7,6 +7,8 @@ import { field, notice } from "../widgets.js";
 import { buildGraph } from "./graph.js";
 import { loadObjects, search } from "./objects.js";
 import { objectDetails, objectList } from "./panel.js";
+import { picture } from "./picture.js";
+import { policiesAndChains } from "./policies.js";
 import { Viewport } from "./viewport.js";
 
 /** The number of search results that are taken out of their groups. */
@@ -15,7 +17,7 @@ const PINNED_MAX = 8;
 /** @type {import("../main.js").View} */
 export async function topologyView(domain, signal) {
     const objects = await loadObjects(domain, signal);
-    const viewport = new Viewport();
+    const viewport = new Viewport("Topology");
     const panel = html("aside", { class: "card", tabindex: -1 });
 
     /** @param {Record<string, string>} changes */
@@ -26,7 +28,7 @@ export async function topologyView(domain, signal) {
         const graph = buildGraph(objects, new Set([selected, ...matches.slice(0, PINNED_MAX).map(objectId)]));
         const matching = new Set(matches);
         for (const box of graph.boxes.values()) box.marked = selected ? box.id === selected : box.members.some((it) => matching.has(it));
-        viewport.show(graph, (box) => update({ selected: box.id }));
+        viewport.show(picture(graph, (box) => update({ selected: box.id })));
         fill(panel, ...(selected ? selection(selected, graph) : objectList(query ? matches : objects, selectInPanel)));
         panel.scrollTo(0, 0);
     }
@@ -36,7 +38,15 @@ export async function topologyView(domain, signal) {
         const members = graph.boxes.get(id)?.members ?? objects.filter((object) => objectId(object) === id);
         const close = html("button", { class: "close", onclick: () => selectInPanel("") }, "Close");
         if (!members.length) return [close, html("h2", {}, id), notice("warn", "This object does not exist.")];
-        return [close, ...(members.length > 1 ? objectList(members, selectInPanel) : objectDetails(members[0]))];
+        if (members.length > 1) return [close, ...objectList(members, selectInPanel)];
+        const [object] = members;
+        return [close, ...objectDetails(object, object.kind === "Endpoint" ? policiesAndChains(objects, object, visit) : [])];
+    }
+
+    /** Adds a history entry, so that Back returns to the previous selection. @param {string} selected */
+    function visit(selected) {
+        history.pushState(null, "");
+        selectInPanel(selected);
     }
 
     /** @param {string} selected */

@@ -7,6 +7,7 @@ import { DRAWN_KINDS, hasProblem, references, summary } from "./objects.js";
  * @typedef {object} Box
  * @property {string} id
  * @property {string} kind
+ * @property {string} [caption] Shown instead of the kind.
  * @property {string} title
  * @property {string} detail
  * @property {Api.Resource[]} members The object, or the objects of a group.

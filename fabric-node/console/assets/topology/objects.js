@@ -7,9 +7,8 @@ import { contains } from "./prefix.js";
 /** The kinds in the picture, from left to right. */
 export const DRAWN_KINDS = ["Gateway", "Router", "Network", "LoadBalancer", "FloatingIP", "Endpoint"];
 
-/** @type {(domain: string, signal: AbortSignal) => Promise<Api.Resource[]>} */
-export async function loadObjects(domain, signal) {
-    const kinds = ["Domain", "SecurityPolicy", "Chain", ...DRAWN_KINDS];
+/** @type {(domain: string, signal: AbortSignal, kinds?: string[]) => Promise<Api.Resource[]>} */
+export async function loadObjects(domain, signal, kinds = ["Domain", "SecurityPolicy", "Chain", ...DRAWN_KINDS]) {
     return (await Promise.all(kinds.map((kind) => get(["domains", domain, kind], signal)))).flat();
 }
 

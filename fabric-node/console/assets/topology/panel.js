@@ -1,7 +1,7 @@
 // The contents of the side panel: a list of objects, or the details of one.
 
 import { html } from "../dom.js";
-import { count, objectId, time, yaml } from "../format.js";
+import { count, number, objectId, time, yaml } from "../format.js";
 import { href } from "../route.js";
 import { badge, notice, small } from "../widgets.js";
 import { hasProblem, summary } from "./objects.js";
@@ -20,8 +20,8 @@ export function objectList(objects, onSelect) {
     ];
 }
 
-/** @param {Api.Resource} object */
-export function objectDetails({ kind, name, spec: { description, ...spec }, status: { conditions, author, stamp, ...status } }) {
+/** @param {Api.Resource} object @param {Node[]} related Sections about other objects. */
+export function objectDetails({ kind, name, spec: { description, ...spec }, status: { conditions, author, stamp, quota, ...status } }, related) {
     const connects = kind === "Endpoint" || kind === "LoadBalancer";
     return [
         html("h2", { class: kind }, html("small", { class: "kind" }, kind), name),
@@ -33,7 +33,18 @@ export function objectDetails({ kind, name, spec: { description, ...spec }, stat
             connects && html("a", { href: href("flows", { endpoint: name }) }, "Flows"),
             connects && html("a", { href: href("drops", { endpoint: name }) }, "Drops"),
             html("a", { href: href("history", { kind, name }) }, "History")),
+        quota?.length ? quotaSection(quota) : null,
+        ...related,
         html("pre", {}, yaml({ spec, status })),
         small(`Written by ${author}, ${time(stamp)}`),
     ];
+}
+
+/** @param {Api.QuotaUse[]} quota */
+function quotaSection(quota) {
+    return html("section", {}, html("h3", {}, "Quota"), html("div", { class: "quota" }, ...quota.flatMap(({ resource, used, limit }) => [
+        html("span", {}, resource),
+        html("meter", { value: used, max: limit, high: 0.9 * limit, "aria-label": resource }),
+        html("span", {}, used >= limit && badge("warn", used > limit ? "exceeded" : "full"), ` ${number(used)} of ${number(limit)}`),
+    ])));
 }

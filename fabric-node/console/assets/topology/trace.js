@@ -8,6 +8,7 @@ import { badge, field, form, load, notice, partialNotice, placeholder, small } f
 import { buildGraph } from "./graph.js";
 import { loadObjects } from "./objects.js";
 import { tracedGraph } from "./path.js";
+import { picture } from "./picture.js";
 import { Viewport } from "./viewport.js";
 
 const SUGGESTIONS_MAX = 20;
@@ -15,10 +16,10 @@ const SUGGESTIONS_MAX = 20;
 /** @type {import("../main.js").View} */
 export async function traceView(domain, viewSignal) {
     const objects = await loadObjects(domain, viewSignal);
-    const viewport = new Viewport();
+    const viewport = new Viewport("Topology");
     const panel = html("aside", { class: "card", "aria-live": "polite" }, placeholder("Enter a connection to see its path."));
     const draw = (graph = buildGraph(objects, new Set())) =>
-        viewport.show(graph, (box) => location.assign(href("topology", { selected: box.id })));
+        viewport.show(picture(graph, (box) => location.assign(href("topology", { selected: box.id }))));
     const nextSignal = latestOnly(viewSignal);
     draw();
     const request = form("Trace", fields(objects), (values) => {

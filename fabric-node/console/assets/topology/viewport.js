@@ -1,9 +1,6 @@
-// Shows the picture, with pan and zoom by pointer and keyboard.
+// Shows a picture, with pan and zoom by pointer and keyboard.
 
 import { fill, html, svg } from "../dom.js";
-import { picture } from "./picture.js";
-
-/** @import { Box, Graph } from "./graph.js" */
 
 const ZOOM_STEP = 1.25;
 const PAN_STEP = 60;
@@ -16,7 +13,6 @@ export class Viewport {
     #canvas = svg("svg", {
         tabindex: 0,
         role: "group",
-        "aria-label": "Topology. Arrow keys pan, + and - zoom, 0 fits.",
         onkeydown: (event) => this.#onKey(event),
         onwheel: (event) => this.#onWheel(event),
         onpointermove: (event) => this.#onPointerMove(event),
@@ -29,11 +25,13 @@ export class Viewport {
             html("button", { "aria-label": "Zoom out", onclick: () => this.#zoom(1 / ZOOM_STEP) }, "−"),
             html("button", { onclick: () => this.#fit() }, "Fit")));
 
-    /** Keeps the position unless the picture's size changes. @param {Graph} graph @param {(box: Box) => void} onSelect */
-    show(graph, onSelect) {
-        const { element, width, height } = graph.boxes.size
-            ? picture(graph, onSelect)
-            : { element: svg("text", { "text-anchor": "middle" }, "This domain has no networks."), width: 1, height: 1 };
+    /** @param {string} name */
+    constructor(name) {
+        this.#canvas.setAttribute("aria-label", `${name}. Arrow keys pan, + and - zoom, 0 fits.`);
+    }
+
+    /** Keeps the position unless the picture's size changes. @param {{element: SVGElement, width: number, height: number}} picture */
+    show({ element, width, height }) {
         fill(this.#canvas, element);
         if (width === this.#size.width && height === this.#size.height) return;
         this.#size = { width, height };
@@ -64,10 +62,10 @@ export class Viewport {
         view.height /= factor;
     }
 
-    /** Centres a box that got the keyboard focus while out of sight. @param {Element} target */
+    /** Centres a box or label that got the keyboard focus while out of sight. @param {Element} target */
     #reveal(target) {
         const [from, to] = [centre(target), centre(this.#canvas)];
-        if (target.matches(".box:focus-visible") && !target.contains(document.elementFromPoint(from.x, from.y))) {
+        if (target.matches("[role=button]:focus-visible") && !target.contains(document.elementFromPoint(from.x, from.y))) {
             this.#pan(to.x - from.x, to.y - from.y);
         }
     }
