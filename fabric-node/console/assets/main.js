@@ -8,6 +8,7 @@ import { nodesView } from "./nodes.js";
 import { currentRoute, href, remember } from "./route.js";
 import { topologyView } from "./topology/browse.js";
 import { traceView } from "./topology/trace.js";
+import { trafficView } from "./traffic/map.js";
 import { load, placeholder, small } from "./widgets.js";
 
 /**
@@ -18,6 +19,7 @@ import { load, placeholder, small } from "./widgets.js";
 const VIEWS = [
     { name: "topology", title: "Topology", render: topologyView },
     { name: "trace", title: "Trace", render: traceView },
+    { name: "traffic", title: "Traffic", render: trafficView },
     { name: "flows", title: "Flows", render: flowsView },
     { name: "drops", title: "Drops", render: dropsView },
     { name: "history", title: "History", render: historyView },

@@ -28,6 +28,8 @@ browserSuite("access", () => {
             ["", ".box", "web-1"],
             ["#/trace?source=web-1&destination=db&protocol=tcp/5432", "h2 .badge", "Allowed"],
             ["#/flows?port=9", ".placeholder", "No connections"],
+            ["#/traffic", ".box", "db"],
+            ["#/topology?selected=Endpoint/db", "aside .item", "priority 1000"],
             ["#/history", "summary", "Router/core"],
             ["#/topology?domain=red", "[role=alert]", "vera"],
             ["#/nodes", ".placeholder", "admin role"],

@@ -1,9 +1,11 @@
-// The topology's logic that needs no browser.
+// The logic of the topology and the traffic map that needs no browser.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { buildGraph } from "../assets/topology/graph.js";
 import { contains } from "../assets/topology/prefix.js";
+import { labelsOf, selects } from "../assets/topology/selector.js";
+import { labelKeys } from "../assets/traffic/groups.js";
 
 describe("graph", () => {
     it("prefixes match addresses of their family", () => {
@@ -15,6 +17,34 @@ describe("graph", () => {
             ["2001:db8::100/120", "2001:db8::1:1ff", false],
             ["::/0", "203.0.113.1", false],
         ]) assert.equal(contains(prefix, address), expected, `${prefix} ${address}`);
+    });
+
+    it("selectors match as in Kubernetes", () => {
+        const labels = labelsOf({ spec: { labels: { app: "web", empty: "" } } });
+        const expression = (key, operator, values) => ({ matchExpressions: [{ key, operator, values }] });
+        for (const [selector, expected] of [
+            [{}, true],
+            [{ matchLabels: { app: "web", empty: "" } }, true],
+            [{ matchLabels: { app: "web", tier: "" } }, false],
+            [expression("app", "In", ["db", "web"]), true],
+            [expression("tier", "In", [""]), false],
+            [expression("app", "NotIn", ["web"]), false],
+            [expression("app", "NotIn", ["db"]), true],
+            [expression("tier", "NotIn", ["web"]), true],
+            [expression("empty", "Exists"), true],
+            [expression("constructor", "Exists"), false],
+            [expression("app", "DoesNotExist"), false],
+            [expression("tier", "DoesNotExist"), true],
+            [{ matchLabels: { app: "web" }, ...expression("tier", "Exists") }, false],
+        ]) assert.equal(selects(selector, labels), expected, JSON.stringify(selector));
+    });
+
+    it("the default label key divides most endpoints into groups", () => {
+        const best = (labels) => labelKeys(Array.from({ length: 20 }, (_, index) => ({ kind: "Endpoint", spec: { labels: labels(index) } })))[0];
+        assert.equal(best((index) => ({ env: "prod", id: `${index}`, role: `${index % 3}` })), "role");
+        assert.equal(best((index) => ({ aisle: `${index % 2}`, app: `${index}` })), "app");
+        assert.equal(best((index) => ({ role: `${index % 3}`, ...(index === 0 && { app: "test" }) })), "role");
+        assert.equal(best(() => undefined), undefined);
     });
 
     it("many networks are grouped, except that of a pinned endpoint", () => {

@@ -3,5 +3,7 @@
 import "./graph.js";
 import "./metrics.js";
 import "./views.js";
+import "./policies.js";
+import "./traffic.js";
 import "./access.js";
 import "./stress.js";
