@@ -2,7 +2,8 @@
 # Commented-out fields are optional and show a default or an example. Unknown fields are errors.
 #
 # A file holds up to 200,000 documents and 48 MiB, in any order. An apply is atomic per domain up to 256 changes.
-# Unlisted objects are kept without --prune. Omitted fields revert to their defaults, except `vni` and `mac`.
+# Unlisted objects are kept without --prune. Omitted fields revert to their defaults, except `vni`, `mac` and a
+# FloatingIP's `address`.
 # Names have 1 to 63 characters from a-z, 0-9 and '-'. With a top-level `version`, as written by `get -o yaml`, the
 # object is changed only if it still has that version.
 ---
@@ -19,6 +20,9 @@ spec:
   #encapsulation: vxlan
   # The keys whose function packages the domain may run.
   #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
+
+  # Limits that an admin sets. Each key is optional; `connections` counts per host. Needs cluster version 7.
+  #quota: { networks: 20, endpoints: 500, rules: 2000, loadBalancerPorts: 200, floatingIPs: 5, connections: 50000 }
 ---
 kind: Network
 domain: example
@@ -126,6 +130,9 @@ spec:
   # 0 to 65535. Policies are evaluated by descending priority, then by name.
   #priority: 1000
 
+  # With true, only an admin may change it, and it is evaluated before all unprotected policies. Needs cluster version 7.
+  #protected: false
+
   # Selects the endpoints that match all of these terms. {} selects every endpoint.
   appliesTo:
     matchLabels: { app: web }
@@ -135,11 +142,13 @@ spec:
 
   # Up to 256 rules in total; the first match decides. If no rule matches, the next policy applies, then defaultPolicy.
   ingress:
-      # allow, deny or audit (count and continue).
+      # allow, deny, reject (deny with a TCP reset or ICMP error; needs cluster version 7) or audit (count and continue).
     - action: allow
       # Either an endpoint selector or up to 64 cidrs. Default: any source. `cidrs: []` matches nothing.
       from:
         cidrs: [10.0.0.0/8]
+        # Up to 64 smaller prefixes within the cidrs that the rule does not match. Needs cluster version 7.
+        #except: [10.9.0.0/16]
       # any, tcp, udp, sctp, icmp, icmpv6 or a number.
       protocol: tcp
       # For tcp, udp and sctp: up to 16 destination ports or ranges. Default: all.
@@ -187,9 +196,20 @@ name: web-1
 spec:
   #description: Public address
   gateway: out
+  # Default: a free address of the gateway's pool.
   address: 203.0.113.17
-  # Without it, the address is only reserved.
+  # Without it or innerAddress, the address is only reserved.
   endpoint: web-1
+
+---
+kind: FloatingIP
+domain: example
+name: virtual
+spec:
+  gateway: out
+  address: 203.0.113.19
+  # In place of endpoint: follows the endpoint that holds this address. Needs cluster version 7.
+  #innerAddress: 10.0.0.100
 
 ---
 kind: LoadBalancer
@@ -217,6 +237,8 @@ domain: example
 name: web
 spec:
   #description: Limits for web servers
+  # With true, only an admin may change it and what it uses, and it comes before all unprotected chains. Needs cluster version 7.
+  #protected: false
   appliesTo:
     matchLabels: { app: web }
   # ingress, egress or both.
