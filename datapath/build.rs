@@ -103,6 +103,8 @@ fn build_rust(manifest: &Path, output: &Path) -> Result<()> {
             "CARGO_ENCODED_RUSTFLAGS",
             [&arch, "-Cdebuginfo=2", "-Clink-arg=--btf"].join("\x1f"),
         )
+        // An incremental build is optimised differently, and the verifier refuses the result.
+        .env("CARGO_INCREMENTAL", "0")
         .env_remove("RUSTC")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
         .status()?;

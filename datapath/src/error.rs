@@ -53,8 +53,8 @@ pub enum Error {
     /// The change cannot be applied incrementally.
     #[error("the domain {0} needs a full update")]
     Whole(overlay::name::DomainName),
-    /// A map is full.
-    #[error("the eBPF map {table} is full: this host has more entries than the datapath can hold")]
+    /// A map is full, or the domain has reached its share of it.
+    #[error("the domain needs more entries in the eBPF map {table} than this host has left for it")]
     Full {
         /// The map's name.
         table: &'static str,

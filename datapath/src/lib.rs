@@ -25,6 +25,7 @@ mod underlay;
 
 pub use self::bpf::object;
 pub use self::bpf::punt::{Punted, Punts, Receiver};
+pub use self::bpf::rejected::{Delivery, Rejected};
 pub use self::bpf::service::{PortId, ServiceReceiver, ServiceSender};
 pub use self::compat::root::*;
 pub use self::function::steps::PackageSource;
@@ -42,20 +43,22 @@ pub use self::monitor::audits::AuditCount;
 pub use self::monitor::drops::{DropCount, reasons};
 pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};
 pub use self::monitor::nat_gc::{NAT_LINGER, NatTables, PortUse};
-pub use self::monitor::observe::{FlowEvents, LiveTrace, Observed, Observer, Outcome, RuleMatch};
+pub use self::monitor::observe::{FlowEvents, LiveTrace, Observed, Observer, Outcome, RuleMatch, StepDrop};
 pub use self::monitor::probe::{PROBE_INTERVAL, PathState, PathVerdict, Prober};
 pub use self::monitor::quotas::QuotaUse;
 pub use self::monitor::selftest::SelfTest;
 pub use self::port::setup::PortState;
 pub use self::sys::capture::{Capture, Captured};
+pub use self::sys::socket_filter::SocketFilter;
 pub use self::underlay::device::Device;
 pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
 pub use datapath_common::nat::TIME_WAIT_LENGTH;
 pub use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_STANDBY,
-    KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_REJECT,
+    KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
 };
 pub use datapath_common::{CONNECTIONS_MAX, Reason};
 pub use error::Error;
 pub use lower::Interface;
+pub use lower::rule_index::RuleIndex;

@@ -27,6 +27,7 @@ mod packages;
 mod reconcile;
 mod rpc;
 mod services;
+mod shares;
 #[cfg(test)]
 mod sim;
 mod status;

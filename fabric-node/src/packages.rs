@@ -14,7 +14,7 @@ use overlay::object::{Kind, Spec};
 use crate::wallclock;
 
 /// How long a package is kept after its last use, for rollbacks.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+pub(crate) const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Packages(PathBuf);

@@ -11,6 +11,8 @@ use overlay::name::{DomainName, EndpointName};
 use overlay::object::Object;
 use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::api::backend::Author;
+
 /// A node's write lock, with its per-domain and per-endpoint locks.
 #[derive(Debug, Default)]
 pub(crate) struct WriteLock {
@@ -44,6 +46,15 @@ impl WriteLock {
         let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         domains.retain(|_, lock| Arc::strong_count(lock) > 1);
         domains.entry(domain.clone()).or_default().clone()
+    }
+
+    /// Excludes the other writers of a domain's objects. An editor does not take the write lock, so that a slow request
+    /// delays no other domain.
+    pub(crate) async fn lock_domain(&self, author: &Author, domain: &DomainName) -> Box<dyn Send + '_> {
+        match author {
+            Author::Restricted(..) => Box::new(self.domain(domain).write_owned().await),
+            _ => Box::new((self.domain(domain).read_owned().await, self.lock().await)),
+        }
     }
 
     /// Takes the write lock exclusively.

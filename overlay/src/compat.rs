@@ -169,6 +169,15 @@ impl Rule {
     }
 }
 
+impl IncrementalState {
+    /// Returns the resource index.
+    #[deprecated = "policy changes are compiled incrementally, and other changes invalidate the index"]
+    #[must_use]
+    pub fn into_holdings(self) -> crate::compile::incremental::Holdings {
+        self.holdings
+    }
+}
+
 impl Change {
     #[deprecated = "renamed to `update_conditions`"]
     pub fn tell(&self, known: &mut Conditions) {

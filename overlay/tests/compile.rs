@@ -108,6 +108,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         zone,
         edge,
         chains,
+        connection_quota: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));

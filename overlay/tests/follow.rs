@@ -256,11 +256,28 @@ fn apply(installed: &mut Forwarding, change: Change) {
     let mut conditions = std::mem::take(&mut installed.conditions);
     change.update_conditions(&mut conditions);
     let mut stations = std::mem::take(&mut installed.stations);
+    let before = Vec::from_iter(stations.values().map(|it| it.identity));
     for (at, station) in change.stations {
         match station {
             Some(station) => drop(stations.insert(at, station)),
             None => drop(stations.remove(&at)),
         }
+    }
+    for station in stations.values_mut() {
+        match (change.identities.get(&station.identity), &change.previous_rules) {
+            (Some(Some(groups)), Some(_)) => station.groups.clone_from(groups),
+            (None, None) => {}
+            other => panic!(
+                "{} has an identity that the change gives as {other:?}",
+                station.endpoint
+            ),
+        }
+    }
+    for gone in before
+        .iter()
+        .filter(|it| stations.values().all(|station| station.identity != **it))
+    {
+        assert_eq!(change.identities.get(gone), Some(&None));
     }
     let mut names = std::mem::take(&mut installed.names);
     names.retain(|name, _| !change.endpoints.contains(name));
@@ -333,27 +350,32 @@ fn most_changes_compile_incrementally() {
 }
 
 #[test]
-fn rule_edits_are_incremental_unless_selectors_or_endpoints_change_too() {
+fn policy_edits_recompile_no_endpoint() {
     let host = lab::node("gamma");
     let (rule, policy) = ("action: allow, from", Key::new("SecurityPolicy", "web"));
     let table = [
-        (rule, "action: deny, protocol: tcp, ports: [22], from", None, true),
-        (rule, "action: deny, from", Some(Key::new("Endpoint", "e1")), false),
-        ("{app: a2}", "{app: a0}", None, false),
+        (rule, "action: deny, protocol: tcp, ports: [22], from", None),
+        (rule, "action: deny, from", Some(Key::new("Endpoint", "e1"))),
+        (
+            "selector: {matchLabels: {app: a2}}",
+            "selector: {matchLabels: {app: a0}}",
+            None,
+        ),
     ];
-    for (old, new, also, incremental) in table {
+    for (old, new, also) in table {
         let mut world = World::new();
         let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
         world.intents = lab::Input::read(&BASE_DOMAIN.replace(old, new)).intents();
+        let untouched = followed.affected_part(&also.iter().cloned().collect(), &world, &world.cluster(), &verify);
         let touched = also.into_iter().chain([policy.clone()]).collect();
-        let part = followed.affected_part(&touched, &world, &world.cluster(), &verify);
-        assert_eq!(part.is_some(), incremental, "{new}");
-        if let Some(part) = part {
-            let change = followed.recompile(part).unwrap();
-            assert_eq!(change.previous_rules.as_ref(), Some(&installed.rules));
-            apply(&mut installed, change);
-            assert_eq!(installed, overlay::compile(&world.view(), host));
-        }
+        let part = followed
+            .affected_part(&touched, &world, &world.cluster(), &verify)
+            .unwrap();
+        assert_eq!(part.names(), untouched.unwrap().names(), "{new}");
+        let change = followed.recompile(part).unwrap();
+        assert_eq!(change.previous_rules.as_ref(), Some(&installed.rules), "{new}");
+        apply(&mut installed, change);
+        assert_eq!(installed, overlay::compile(&world.view(), host));
     }
 }
 

@@ -358,8 +358,14 @@ fn each_version_denies_at_its_own_priority() {
 
 #[test]
 fn too_many_rules_deny_all_traffic() {
-    let rules = vec!["{action: allow, protocol: tcp, ports: [1, 3, 5, 7, 9]}"; 205].join(", ");
-    let view = view(true, &[vec![format!("{{appliesTo: {{}}, ingress: [{rules}]}}")]]);
+    let cidrs = Vec::from_iter((0..64).map(|it| format!("10.0.0.{it}"))).join(", ");
+    let ports = Vec::from_iter((1..=16).map(|it| (2 * it).to_string())).join(", ");
+    let rule = format!("{{action: allow, from: {{cidrs: [{cidrs}]}}, protocol: tcp, ports: [{ports}]}}");
+    let rules = [&*rule; 10].join(", ");
+    let view = view(
+        true,
+        &vec![vec![format!("{{appliesTo: {{}}, ingress: [{rules}]}}")]; 13],
+    );
     let forwarding = overlay::compile(&view, lab::node("alpha"));
     assert_eq!(
         (forwarding.default_policy, forwarding.rules.len()),
@@ -368,7 +374,7 @@ fn too_many_rules_deny_all_traffic() {
     let conditions = &forwarding.conditions[&(overlay::object::Kind::Domain, "red".to_owned())];
     let condition = conditions.first().unwrap();
     assert_eq!(condition.reason, "TooManyRules");
-    assert!(condition.message.contains("1025 rules"), "{}", condition.message);
+    assert!(condition.message.contains("133120 rules"), "{}", condition.message);
 }
 
 #[test]

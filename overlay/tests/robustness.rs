@@ -63,6 +63,7 @@ fn model() -> (Model, Ingress, NodeId) {
                 place,
                 addresses,
                 prefixes: BTreeSet::new(),
+                identity: 0,
                 groups: BTreeSet::new(),
                 sharing: None,
             },
@@ -107,6 +108,7 @@ fn model() -> (Model, Ingress, NodeId) {
         zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
+        connection_quota: None,
     };
     let host = Host {
         vtep: Some(vtep(1)),

@@ -44,6 +44,7 @@ const PARALLEL: &[Scenario] = &[
     ("chains", chains::main),
     ("observe", services::observability),
     ("gateways", services::gateways),
+    ("limits", tenants::limits),
     ("endpoints", endpoints::main),
     ("services", workloads::services),
     ("mobility", workloads::mobility),

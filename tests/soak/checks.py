@@ -41,6 +41,7 @@ TITLES = {
     "dns": "DNS queries are answered",
     "tftp": "TFTP downloads succeed",
     "dhcp": "DHCP renewals are answered",
+    "reject": "rejected connections are refused",
     "open": "long connections open at the first attempt",
     "survive": "long connections survive",
     "reset": "connections that cannot survive are reset within 60 s",

@@ -106,6 +106,8 @@ class Events:
             cutover, known = await guest.migrate(destination)
             served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
             self.recorder.excuse(partial(is_lost_in_cutover, guest, served, cutover - MARGIN, known + MARGIN))
+        # This event permits `policy` drops anyway.
+        await self.load.expect_rejection(tenant.client, tenant.outside.addresses)
 
     async def run_containers(self, tenant, random):
         """Starts a container that sends a burst at once, and deletes it."""

@@ -6,6 +6,7 @@ import time
 
 from . import lab
 from .machine import PAGE_BYTES
+from .tenant import REJECTED_PORT, Path
 
 TOTAL_RATES = {"http": 500, "dns": 1000}
 TFTP_PATHS = {"snat", "internal-lb"}
@@ -68,6 +69,14 @@ class Load:
         self.recorder.log(f"  burst on {path} took {time.monotonic() - started:.1f} s")
         if results != BURST_SIZE:
             raise lab.StepError(f"curl reported {results} requests of a burst on {path}")
+
+    async def expect_rejection(self, client, addresses):
+        for address in addresses:
+            path = Path(client.domain, "rejected", client, address)
+            url = f"http://{path.url_host}:{REJECTED_PORT}/#[1-5]"
+            options = ["-q", "-s", "--noproxy", "*", "-m", HTTP_TIMEOUT, "-w", r"%{exitcode}\n"]
+            async for code in output(path, "curl", *options, url):
+                self.recorder.record("reject", path, None if code == "7" else f"curl {code}")
 
     async def curl(self, kind, path, *arguments, niceness=0):
         """Records each transfer, and returns their number."""

@@ -12,6 +12,8 @@ FRONT, BACK = 1, 2
 NETWORKS = {FRONT: "front", BACK: "back"}
 # The gateway node that is normally active, and gets powered off. It runs one backend of each tenant and no other guest.
 PREFERRED_NODE, *OTHER_HOSTS = lab.HOSTS
+# Every tenant's protected policy rejects connections to this port.
+REJECTED_PORT = 81
 # This host is never restarted, so a memory leak shows in its daemon.
 API_HOST = "fab4"
 
@@ -79,6 +81,8 @@ class Tenant:
         # A booting guest's router solicitations and MLD reports would otherwise count as policy drops.
         ipv6 = [dict(action="allow", protocol="icmpv6", icmpType=number) for number in (133, 143)]
         yield "SecurityPolicy", "everyone", dict(appliesTo={}, egress=egress + ipv6, ingress=ipv6)
+        rejected = dict(action="reject", protocol="tcp", ports=[REJECTED_PORT])
+        yield "SecurityPolicy", "guard", dict(appliesTo={}, protected=True, egress=[rejected])
         yield "SecurityPolicy", "servers", dict(appliesTo=servers, ingress=ingress)
 
     def gateway(self):

@@ -89,6 +89,9 @@ pub const MIRROR: u32 = 3;
 /// Verdict: drop the packet and answer its sender.
 pub const REPLY: u32 = 4;
 
+/// In `Context::edits[0].offset`, while `edit_count` is 0: a [`crate::observe::BlockedName`] starts at its `bytes`.
+pub const BLOCKED_NAME: u32 = u32::MAX;
+
 impl Context {
     /// Whether a step with these `STEP_*` flags may return this verdict and request these edits. `headers` must be a
     /// copy that the function cannot write.

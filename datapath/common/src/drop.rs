@@ -163,6 +163,8 @@ reasons! {
     ChainTransit = 69, "chain_transit";
     /// The connection has lost its backend or its external address. A TCP sender gets a reset.
     StaleConnection = 70, "stale_connection";
+    /// The domain has as many established connections on this host as its quota permits.
+    ConnectionQuota = 71, "connection_quota";
 }
 
 #[cfg(test)]

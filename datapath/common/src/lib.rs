@@ -16,7 +16,7 @@
 //!  vni     ─► SEGMENTS ─► Segment{domain, mtu, router}         per-network settings
 //!  vni,prefix ─► PREFIXES ─► Neighbour{mac}                    additional source prefixes
 //!  router,prefix ─► ROUTES ─► Route ─► HOPS ─► Hop             routing
-//!  domain  ─► DOMAINS ─► Domain ─► RULES ─► Rule               security policy
+//!  domain  ─► DOMAINS ─► Domain ─► GROUPS ─► RULES ─► Rule     security policy
 //!  slot    ─► CHAIN (a program), FUNCTIONS ─► Function         a domain's functions
 //!  set     ─► FLOODS ─► FloodTarget                            receivers of BUM frames
 //!  tuple   ─► CONNECTIONS, HALF_OPEN, CROWDED ─► Connection    conntrack

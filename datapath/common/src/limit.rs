@@ -38,6 +38,19 @@ pub const LIMIT_SAMPLES: u32 = 14;
 pub const LIMIT_HELD: u32 = 15;
 /// `LimitKey::kind`, by domain: steps of searches for a connection's backend, at the rate of `LIMIT_SLOW`.
 pub const LIMIT_SEARCH: u32 = 16;
+/// `LimitKey::kind`: answers to rejected packets, at the rate of `LIMIT_PUNT`.
+pub const LIMIT_REJECT: u32 = 17;
+/// `LimitKey::kind`, by domain: [`POLICY_STEPS`] lookups of a policy evaluation, after the first as many.
+pub const LIMIT_POLICY: u32 = 18;
+/// `LimitKey::kind`: names that functions report with their drops, at the rate of `LIMIT_ICMP`.
+pub const LIMIT_NAMES: u32 = 19;
+/// `LimitKey::kind`: translations of new and of closed connections, at the rate of `LIMIT_CONNECTIONS`. Those above the
+/// limit go to `NAT_CROWDED`.
+pub const LIMIT_TRANSLATIONS: u32 = 20;
+/// `LimitKey::kind`, by domain: new entries of `STEP_HALF_OPEN`. Those above the limit go to `STEP_CROWDED`.
+pub const LIMIT_STEP_STATE: u32 = 21;
+/// The lookups that cost one token of `LIMIT_POLICY`.
+pub const POLICY_STEPS: u32 = 256;
 
 /// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy)]
@@ -60,13 +73,15 @@ pub const RATE_DNS: Rate = rate(5000, 256);
 pub const RATE_PUNT: Rate = rate(100, 200);
 /// The rate of `LIMIT_CONNECTIONS`.
 pub const RATE_CONNECTIONS: Rate = rate(2000, 8192);
-/// The rate of `LIMIT_RELATED`. It equals Linux's default (`net.ipv4.icmp_msgs_per_sec`).
+/// The rate of `LIMIT_RELATED` and `LIMIT_STEP_STATE`. It equals Linux's default (`net.ipv4.icmp_msgs_per_sec`).
 pub const RATE_RELATED: Rate = rate(1000, 1000);
 /// The rate of `LIMIT_FRAGMENTS`.
 pub const RATE_FRAGMENTS: Rate = rate(200, 1000);
 /// The rate of `LIMIT_FLOWS`. One sender's burst fills a quarter of `FLOWS`. After that, it needs at least 24 seconds
 /// to evict the idle entries of all others.
 pub const RATE_FLOWS: Rate = rate(4000, 32_768);
+/// The rate of `LIMIT_POLICY`: ten million lookups per second, and 131,072 in one evaluation.
+pub const RATE_POLICY: Rate = rate(40_000, 512);
 
 const fn rate(second: u64, burst: u64) -> Rate {
     Rate { second, burst }

@@ -19,6 +19,10 @@ layouts! {
         count: Count,
         /// For a policy drop, its rules.
         rules: Matches,
+        /// For a drop by a chain, the step's ID.
+        step: u32,
+        /// Zero.
+        zero: u32,
         /// In `TRACED`, the tuple after translation.
         leaves: ConnectionKey,
         /// With `OUTCOME_TUNNEL`, the peer number.
@@ -53,6 +57,9 @@ layouts! {
         reply: u32,
     }
 }
+
+/// Value of `BLOCKED_NAMES`: the name that a function has reported, ended by a zero unless it fills the array.
+pub type BlockedName = [u8; 128];
 
 /// Delivered to a local workload.
 pub const OUTCOME_DELIVER: u32 = 1000;

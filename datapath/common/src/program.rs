@@ -45,6 +45,8 @@ pub const SLOT_SNAT: u32 = 19;
 pub const SLOT_RESET: u32 = 20;
 /// Tracks the host's own connections that use the ports of mode `host`.
 pub const SLOT_HOST_NAT: u32 = 21;
+/// Hands a rejected packet to the daemon.
+pub const SLOT_REJECT: u32 = 22;
 /// Hook: packets that an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30
 /// unused.
 pub const SLOT_TO_OUTSIDE: u32 = 24;
@@ -95,8 +97,9 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
 }
 
 /// The program of each slot that is in use.
-pub const SLOT_PROGRAMS: [(u32, &str); 23] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 24] = [
     (SLOT_ROUTER, "router"),
+    (SLOT_REJECT, "reject"),
     (SLOT_FLOOD, "flood"),
     (SLOT_EMIT, "emit"),
     (SLOT_DETOUR, "detour"),

@@ -40,6 +40,19 @@ layouts! {
         /// The number of its bytes that follow.
         captured: u32,
     }
+
+    /// Precedes the frame in a record of `KIND_REJECT`. If the packet is for the header's endpoint and not from it, the
+    /// fields say how it would have been delivered.
+    Rejection {
+        /// 1 if the packet came from another host or from outside.
+        remote: u32,
+        /// Destination and source MAC address.
+        macs: [u8; 12],
+        /// The destination address.
+        destination: crate::Address,
+        /// Source port << 16 | destination port.
+        ports: u32,
+    }
 }
 
 /// `PuntRule::action`: the packet goes only to user space.
@@ -70,6 +83,10 @@ pub const KIND_UNRESOLVED: u32 = KIND_DHCP + 5;
 pub const KIND_HEALTH: u32 = KIND_DHCP + 6;
 /// `PuntHeader::kind`: a connection's first packet, which waits for more SNAT ports.
 pub const KIND_HELD: u32 = KIND_DHCP + 7;
+/// `PuntHeader::kind`: a [`Rejection`] and the first [`REJECT_BYTES`] of a frame that a rule has rejected.
+pub const KIND_REJECT: u32 = KIND_DHCP + 8;
+/// See [`KIND_REJECT`].
+pub const REJECT_BYTES: usize = 256;
 /// The lowest source port of health checks.
 pub const HEALTH_FIRST_PORT: u16 = 32_768;
 

@@ -175,7 +175,10 @@ FABRIC_INLINE int inspect_udp(struct parser *parser)
 	if (state->phase == REST)
 		return FABRIC_NEXT;
 	fabric_count(COUNT_BLOCKED, 1);
-	return state->phase == DENIED ? reply_nxdomain(parser) : FABRIC_DROP;
+	if (state->phase != DENIED)
+		return FABRIC_DROP;
+	fabric_report_name(parser->packet, parser->name);
+	return reply_nxdomain(parser);
 }
 
 FABRIC_INLINE int is_in_name(const struct state *state)
@@ -204,6 +207,8 @@ FABRIC_INLINE int parse_segment(struct parser *parser)
 	fabric_loop(fabric_remaining(&parser->cursor), parse_step, parser);
 	if (is_in_name(state) && fabric_map_update(&partial_names, &flow, parser->name, FABRIC_ANY))
 		return block_connection(state);
+	if (state->phase == DENIED)
+		fabric_report_name(parser->packet, parser->name);
 	return state->phase < DENIED ? FABRIC_NEXT : block_connection(state);
 }
 

@@ -156,12 +156,16 @@ FABRIC_INLINE int block(struct state *state)
 	return FABRIC_REPLY;
 }
 
-FABRIC_INLINE int decide(struct state *state, struct fabric_name *name, const struct config *config)
+FABRIC_INLINE int decide(struct parser *parser, struct fabric_packet *packet, const struct config *config)
 {
+	struct state *state = parser->state;
+	struct fabric_name *name = parser->name;
 	if (!state->mid_stream) {
 		if (state->phase == MALFORMED || !fabric_has_name(config->allow, name) ||
-		    fabric_has_name(config->deny, name))
+		    fabric_has_name(config->deny, name)) {
+			fabric_report_name(packet, name);
 			return block(state);
+		}
 		fabric_count(COUNT_ALLOWED, 1);
 	}
 	state->phase = ALLOWED;
@@ -184,7 +188,7 @@ FABRIC_INLINE int parse_segment(struct parser *parser, struct fabric_packet *pac
 	fabric_loop(fabric_remaining(&parser->cursor), parse_step, parser);
 	if (state->phase == NAME && fabric_map_update(&partial_names, &flow, parser->name, FABRIC_ANY))
 		return block(state);
-	return state->phase < PARSED ? FABRIC_NEXT : decide(state, parser->name, config);
+	return state->phase < PARSED ? FABRIC_NEXT : decide(parser, packet, config);
 }
 
 FABRIC_INLINE int inspect_client(struct __sk_buff *skb, struct fabric_packet *packet, const struct config *config)

@@ -334,6 +334,23 @@ FABRIC_INLINE int fabric_has_name(struct fabric_list list, struct fabric_name *n
 	return fabric_has_key(list, (void *)&name->bytes[start], name->length + 1);
 }
 
+/* Reports the name that caused FABRIC_DROP or FABRIC_REPLY, for `fabricctl flows --dropped`. Its last 128 bytes are
+ * kept. They take the place of edits, which a dropped packet does not need. */
+FABRIC_INLINE void fabric_report_name(struct fabric_packet *packet, const struct fabric_name *name)
+{
+	u8 *to = (u8 *)packet->edits + __builtin_offsetof(struct fabric_edit, bytes);
+	u64 start = FABRIC_NAME_MAX - name->length, length = name->length;
+	FABRIC_BARRIER(start);
+	if (start > FABRIC_NAME_MAX)
+		return;
+	__builtin_memcpy(to, &name->bytes[__builtin_offsetof(struct fabric_list_key, data) + start], 128);
+	FABRIC_BARRIER(length);
+	if (length < 128)
+		to[length] = 0;
+	packet->edit_count = 0;
+	packet->edits[0].offset = 0xffffffff;
+}
+
 /* ---- Requests, which need the capability `write` ---- */
 
 FABRIC_INLINE void fabric_set_dscp(struct fabric_packet *packet, u8 dscp)

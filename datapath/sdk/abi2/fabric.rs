@@ -211,6 +211,32 @@ impl Packet {
         true
     }
 
+    /// Reports the name that caused a drop or a reply, for `fabricctl flows --dropped`. Its last 128 bytes are kept.
+    /// They take the place of edits, which a dropped packet does not need.
+    #[inline(always)]
+    pub fn report_name(&mut self, name: &Name) {
+        const REPORTED_MAX: usize = 128;
+        let start = barrier(NAME_MAX.wrapping_sub(name.length.get()));
+        if start > NAME_MAX {
+            return;
+        }
+        let length = barrier(name.length.get());
+        // SAFETY: the edits have room for the bytes after their first header, and the name's buffer is twice as long as
+        // a name.
+        unsafe {
+            let to = (&raw mut self.context.edits).cast::<u8>().add(core::mem::offset_of!(Edit, bytes));
+            let from = name.bytes.as_ptr().cast::<u8>().add(KEY_DATA + start);
+            for index in 0..REPORTED_MAX {
+                to.add(index).write_volatile(from.add(index).read_volatile());
+            }
+            if length < REPORTED_MAX {
+                to.add(length).write(0);
+            }
+        }
+        self.context.edit_count = 0;
+        self.context.edits[0].offset = u32::MAX;
+    }
+
     /// Appends to the payload that [`Verdict::Reply`] sends. Returns whether there was room.
     #[inline(always)]
     pub fn reply_append<const N: usize>(&mut self, bytes: &[u8; N]) -> bool {

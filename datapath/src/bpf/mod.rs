@@ -10,5 +10,6 @@ mod lru;
 pub(crate) mod maps;
 pub mod object;
 pub(crate) mod punt;
+pub(crate) mod rejected;
 pub(crate) mod service;
 pub(crate) mod tcx;

@@ -68,13 +68,15 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         Key::Domain(number) => {
             slots.insert(slot::domain(*number));
         }
-        // Rules, routes and next hops do not record their domain, so invalidate every domain in the change.
-        Key::Rule(_) | Key::Route(_) | Key::Hop(_) => {
+        // Routes and next hops do not record their domain, so invalidate every domain in the change.
+        Key::Route(_) | Key::Hop(_) => {
             slots.extend(tables.domains.keys().map(|number| slot::domain(*number)));
         }
         // A cached flow holds only the tunnel's ID, and a change of ID also changes FDB entries. The remote VTEP is
         // checked for every packet.
         Key::Peer(_) | Key::Vtep(_) => {}
+        // They take effect through a change of the domain or of an FDB entry.
+        Key::Groups(_) | Key::Rule(_) | Key::RulePrefix(_) => {}
         // BUM frames are never cached.
         Key::Flood(_) => {}
         // `edge::diff` increments their generations.

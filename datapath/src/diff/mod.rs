@@ -4,12 +4,12 @@
 //! ```text
 //!  1. revoke:             remove PORTS, VTEPS, SEGMENTS, STATIONS, NEIGHBOURS, PREFIXES, and ROUTES into a segment
 //!                         that leaves its domain; suspend flooding in segments whose policy and flood list change
-//!  2. add sets:           RULES, HOPS, ROUTES, FLOODS, under IDs that nothing references yet
-//!  3. update groups:      existing STATIONS (see `groups`)
+//!  2. add sets:           rules, HOPS, ROUTES, FLOODS, under keys that nothing references yet
+//!  3. update identities:  existing STATIONS (see `identities`)
 //!  4. cut over:           point DOMAINS, PEERS, SEGMENTS at the new sets
 //!  5. add destinations:   STATIONS, NEIGHBOURS, PREFIXES
 //!  6. admit senders:      VTEPS, PORTS
-//!  7. remove the unused:  DOMAINS, ROUTES, HOPS, RULES, FLOODS, PEERS
+//!  7. remove the unused:  DOMAINS, ROUTES, HOPS, rules, FLOODS, PEERS
 //!  8. invalidate flows:   increment the generation of every affected FDB entry and domain
 //! ```
 //! A changed value is replaced in one write, unless that would transfer a permission to another owner. Such an entry is
@@ -18,17 +18,16 @@
 mod bumps;
 pub(crate) mod covering;
 pub(crate) mod edge;
-mod groups;
+mod identities;
 pub(crate) mod installed;
 pub(crate) mod scope;
+pub(crate) mod shares;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use datapath_common::{
-    Domain, Neighbour, NeighbourKey, Port, PrefixKey, Route, RouteKey, Segment, Station, StationKey,
-};
+use datapath_common::{Neighbour, NeighbourKey, Port, PrefixKey, Route, RouteKey, Segment, Station, StationKey};
 
 use crate::table::registry::{Entry, Key, Operation, Prefix, Tables};
 use crate::table::tables::vni_of;
@@ -39,7 +38,7 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables) -> Vec<Operation> {
     let mut operations = Vec::new();
     change.revoke(&mut operations);
     change.add_sets(&mut operations);
-    groups::update(&change, &mut operations);
+    identities::update(&change, &mut operations);
     change.cut_over(&mut operations);
     change.add_entries(&mut operations);
     change.remove_unused(&mut operations);
@@ -57,8 +56,6 @@ struct Change<'a> {
     wanted: &'a Tables,
     /// The VNIs of the segments that stay in the same domain.
     retained_vnis: BTreeSet<u32>,
-    /// The strategy for updating group bitmaps, by domain.
-    group_updates: BTreeMap<u32, groups::GroupUpdate>,
 }
 
 impl<'a> Change<'a> {
@@ -67,14 +64,11 @@ impl<'a> Change<'a> {
             let new = wanted.segments.get(vni)?;
             (new.domain == old.domain).then_some(*vni)
         };
-        let mut change = Self {
+        Self {
             installed,
             wanted,
             retained_vnis: installed.segments.iter().filter_map(stays).collect(),
-            group_updates: BTreeMap::new(),
-        };
-        change.group_updates = groups::strategies(&change);
-        change
+        }
     }
 
     /// Whether an address or prefix changes owner, to another FDB entry or another domain.
@@ -105,7 +99,7 @@ impl<'a> Change<'a> {
     }
 
     /// The segments whose flooding is suspended until the cutover, with their flood lists cleared. Flood targets carry
-    /// group bitmaps, so old targets must not be evaluated with new rules, nor the reverse.
+    /// identities, so old targets must not be evaluated with new rules, nor the reverse.
     fn flood_suspensions(&self) -> impl Iterator<Item = (u32, Segment)> {
         let stays = self
             .installed
@@ -131,6 +125,9 @@ impl<'a> Change<'a> {
         let (old, new) = (self.installed, self.wanted);
         let put = Operation::Put;
         operations.extend(writes(&old.rules, &new.rules, never).map(|(k, v)| put(Entry::Rule(k, v))));
+        operations
+            .extend(writes(&old.rule_prefixes, &new.rule_prefixes, never).map(|(k, v)| put(Entry::RulePrefix(k, v))));
+        operations.extend(writes(&old.groups, &new.groups, never).map(|(k, v)| put(Entry::Groups(k, v))));
         operations.extend(writes(&old.hops, &new.hops, never).map(|(k, v)| put(Entry::Hop(k, v))));
         operations.extend(writes(&old.floods, &new.floods, never).map(|(k, v)| put(Entry::Flood(k, v))));
         operations.extend(writes(&old.routes, &new.routes, never).map(|(k, v)| put(Entry::Route(k, v))));
@@ -139,9 +136,7 @@ impl<'a> Change<'a> {
     fn cut_over(&self, operations: &mut Vec<Operation>) {
         let (old, new) = (self.installed, self.wanted);
         let put = Operation::Put;
-        let closed =
-            |number: &u32, _: &Domain, _: &Domain| self.group_updates.get(number) == Some(&groups::GroupUpdate::Closed);
-        operations.extend(writes(&old.domains, &new.domains, closed).map(|(k, v)| put(Entry::Domain(k, v))));
+        operations.extend(writes(&old.domains, &new.domains, never).map(|(k, v)| put(Entry::Domain(k, v))));
         operations.extend(writes(&old.peers, &new.peers, never).map(|(k, v)| put(Entry::Peer(k, v))));
         let moved = |vni: &u32, _: &Segment, _: &Segment| !self.retained_vnis.contains(vni);
         operations.extend(writes(&old.segments, &new.segments, moved).map(|(k, v)| put(Entry::Segment(k, v))));
@@ -152,7 +147,7 @@ impl<'a> Change<'a> {
         let put = Operation::Put;
         let moved = |key: &StationKey, _: &Station, _: &Station| !self.retained_vnis.contains(&key.vni);
         let others = writes(&old.stations, &new.stations, moved)
-            .filter(|(key, value)| !groups::is_already_written(self, key, value));
+            .filter(|(key, value)| !identities::is_already_written(self, key, value));
         operations.extend(others.map(|(k, v)| put(Entry::Station(k, v))));
         let moved = |key: &NeighbourKey, a: &Neighbour, b: &Neighbour| self.changes_owner(key.vni, a, b);
         operations.extend(writes(&old.neighbours, &new.neighbours, moved).map(|(k, v)| put(Entry::Neighbour(k, v))));
@@ -170,7 +165,10 @@ impl<'a> Change<'a> {
         let stale = self.stale_routes(|route| !self.targets_lost_segment(route));
         operations.extend(stale.map(|k| remove(Key::Route(k))));
         operations.extend(removals(&old.hops, &new.hops, never).map(|k| remove(Key::Hop(k))));
+        // The programs notice that rules are being removed by the absence of the group lists that led to them.
+        operations.extend(removals(&old.groups, &new.groups, never).map(|k| remove(Key::Groups(k))));
         operations.extend(removals(&old.rules, &new.rules, never).map(|k| remove(Key::Rule(k))));
+        operations.extend(removals(&old.rule_prefixes, &new.rule_prefixes, never).map(|k| remove(Key::RulePrefix(k))));
         operations.extend(removals(&old.floods, &new.floods, never).map(|k| remove(Key::Flood(k))));
         operations.extend(removals(&old.peers, &new.peers, never).map(|k| remove(Key::Peer(k))));
     }

@@ -1,12 +1,12 @@
 //! Selects the entries that belong to one domain, and finds unreferenced entries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use datapath_common::{MemberKey, NeighbourKey, ROUTE_VIA, StationKey};
 
 use crate::table::ids::LocalIds;
 use crate::table::registry::{Prefix, Tables};
-use crate::table::tables::{first_prefix, members, vni_of};
+use crate::table::tables::{distinct_first_fields, first_prefix, members, vni_of};
 
 impl Tables {
     /// The installed entries that an update of `domain` may touch: those with its local ID or one of `vnis`, other
@@ -35,7 +35,7 @@ impl Tables {
         if let Some(value) = self.domains.get(&domain) {
             mine.domains.insert(domain, *value);
             for set in [value.egress, value.ingress] {
-                mine.rules.extend(members(&self.rules, set));
+                self.copy_rule_set(set, &mut mine);
             }
         }
         let routers: BTreeSet<u32> = own
@@ -90,7 +90,11 @@ impl Tables {
             sound.stations.retain(|key, _| !orphans.stations.contains_key(key));
             sound.neighbours.retain(|key, _| !orphans.neighbours.contains_key(key));
             sound.prefixes.retain(|key, _| !orphans.prefixes.contains_key(key));
+            sound.groups.retain(|key, _| !orphans.groups.contains_key(key));
             sound.rules.retain(|key, _| !orphans.rules.contains_key(key));
+            sound
+                .rule_prefixes
+                .retain(|key, _| !orphans.rule_prefixes.contains_key(key));
             sound.routes.retain(|key, _| !orphans.routes.contains_key(key));
             sound.hops.retain(|key, _| !orphans.hops.contains_key(key));
             sound.floods.retain(|key, _| !orphans.floods.contains_key(key));
@@ -129,8 +133,8 @@ impl Tables {
         }
         let member = |set| MemberKey { set, index: 0 };
         let used: BTreeSet<u32> = self.domains.values().flat_map(|d| [d.egress, d.ingress]).collect();
-        for set in distinct_first_fields(&self.rules, |key| key.set, member).filter(|set| !used.contains(set)) {
-            orphans.rules.extend(members(&self.rules, set));
+        for set in self.rule_sets().filter(|set| !used.contains(set)) {
+            self.copy_rule_set(set, &mut orphans);
         }
         let used: BTreeSet<u32> = self.segments.values().map(|segment| segment.router).collect();
         let router = |key: &Prefix<datapath_common::RouteKey>| u32::from_be_bytes(key.data.router);
@@ -151,25 +155,11 @@ impl Tables {
     }
 }
 
-/// The distinct values of the first field of a map's keys, found without visiting every key.
-fn distinct_first_fields<K: Ord, V>(
-    map: &BTreeMap<K, V>,
-    first: impl Fn(&K) -> u32,
-    lowest: impl Fn(u32) -> K,
-) -> impl Iterator<Item = u32> {
-    let mut from = Some(0);
-    std::iter::from_fn(move || {
-        let (key, _) = map.range(lowest(from?)..).next()?;
-        let found = first(key);
-        from = found.checked_add(1);
-        Some(found)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use datapath_common::{
-        Domain, Hop, Neighbour, Port, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, Rule, Segment, Station, slot,
+        Domain, Hop, IndexedRule, Neighbour, Port, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, RuleKey, Segment,
+        Station, slot,
     };
 
     use super::*;
@@ -177,19 +167,6 @@ mod tests {
     use crate::table::tables::PREFIX_HEAD;
 
     const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
-    const RULE: Rule = Rule {
-        policy: 0,
-        version: 0,
-        versions: 1,
-        subject: 0,
-        peer: 0,
-        protocol: 0,
-        action: 1,
-        port_low: 0,
-        port_high: 0,
-        prefix_length: 0,
-        address: [0; 16],
-    };
 
     fn route_key(router: u32, last: u8) -> Prefix<RouteKey> {
         let data = RouteKey {
@@ -239,10 +216,11 @@ mod tests {
             ingress_rules: 0,
             chain_flow: 0,
             chain_packet: 0,
+            connections: 0,
         };
         tables.domains.insert(domain, value);
         let member = |set| MemberKey { set, index: 0 };
-        tables.rules.insert(member(set), RULE);
+        tables.rules.insert(RuleKey { set, ..RuleKey::ZERO }, IndexedRule::ZERO);
         let address = [1; 16];
         tables.hops.insert(member(set + 1000), Hop { vni: into, address });
         let connected = Route {
@@ -346,7 +324,13 @@ mod tests {
         assert_eq!(everything.without_orphans(&both), everything);
         let mut more = everything.clone();
         add_entries(&mut more, 30);
-        more.rules.insert(MemberKey { set: 5, index: 0 }, RULE);
+        more.rules.insert(
+            RuleKey {
+                set: 5,
+                ..RuleKey::ZERO
+            },
+            IndexedRule::ZERO,
+        );
         assert_eq!(more.without_orphans(&both), everything);
 
         let mut red = Tables::default();

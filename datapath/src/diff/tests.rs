@@ -3,7 +3,9 @@
 pub(crate) mod generators;
 pub(crate) mod intermediate_states;
 
-use datapath_common::{Address, FloodTarget, Hop, MemberKey, PEER_RESOLVED, Peer, ROUTE_CONNECTED, Rule, slot};
+use datapath_common::{
+    Address, Domain, FloodTarget, Hop, IndexedRule, MemberKey, PEER_RESOLVED, Peer, ROUTE_CONNECTED, RuleKey, slot,
+};
 
 use super::*;
 use crate::table::tables::{family, trie_length};
@@ -20,20 +22,11 @@ const NEIGHBOUR: NeighbourKey = NeighbourKey {
 };
 const OWNER: Neighbour = Neighbour { mac: MAC, flags: 0 };
 const VTEP: Address = [4; 16];
-const RULE: Rule = Rule {
-    policy: 0,
-    version: 0,
-    versions: 1,
-    subject: 0xffff,
-    peer: 0xffff,
-    protocol: 6,
-    action: 1,
-    port_low: 0,
-    port_high: 0xffff,
-    prefix_length: 0,
-    address: [0; 16],
+const RULE: IndexedRule = IndexedRule::ZERO;
+const SET: RuleKey = RuleKey {
+    set: 30,
+    ..RuleKey::ZERO
 };
-const SET: MemberKey = MemberKey { set: 30, index: 0 };
 const HOPS: MemberKey = MemberKey { set: 31, index: 0 };
 
 fn route_key() -> Prefix<RouteKey> {
@@ -121,6 +114,7 @@ fn full() -> Tables {
         ingress_rules: 0,
         chain_flow: 0,
         chain_packet: 0,
+        connections: 0,
     };
     let route = Route {
         kind: ROUTE_CONNECTED,
@@ -238,8 +232,8 @@ fn tunnel_next_hop_change_is_one_write_without_invalidation() {
 #[test]
 fn policy_change_switches_to_a_new_rule_set() {
     let mut wanted = full();
-    let other = MemberKey { set: 40, index: 0 };
-    let rule = Rule { port_low: 80, ..RULE };
+    let other = RuleKey { set: 40, ..SET };
+    let rule = IndexedRule { index: 1, ..RULE };
     wanted.rules = [(other, rule)].into();
     let domain = Domain {
         egress: 40,
@@ -353,56 +347,4 @@ fn address_change_invalidates_old_and_new_owner() {
     wanted.neighbours.remove(&inside);
     wanted.neighbours.insert(outside, OWNER);
     assert_eq!(bumps(&diff(&installed, &wanted)), [slot::station(10, MAC)].into());
-}
-
-#[test]
-fn group_update_denies_all_traffic_only_if_no_safe_order_exists() {
-    let closes = |installed: &Tables, wanted: &Tables| {
-        let is_closed = |o: &Operation| matches!(o, Operation::Put(Entry::Domain(1, Domain { egress: 0, .. })));
-        diff(installed, wanted).iter().any(is_closed)
-    };
-    let with = |subject, set, groups: [u64; 2]| {
-        let mut tables = full();
-        let entry = |groups, last| {
-            let mac = [2, 0, 0, 0, 0, last];
-            let value = Station {
-                groups: [groups, 0, 0, 0],
-                ..tables.stations[&STATION]
-            };
-            (StationKey { mac, ..STATION }, value)
-        };
-        tables.stations = [entry(groups[0], 1), entry(groups[1], 2)].into();
-        tables.rules = [(MemberKey { set, index: 0 }, Rule { subject, ..RULE })].into();
-        let domain = Domain {
-            egress: set,
-            ..tables.domains[&1]
-        };
-        tables.domains.insert(1, domain);
-        tables
-    };
-    let table = [
-        ("one station", with(0, 5, [1, 0]), with(0, 5, [1, 1]), false),
-        ("two stations, same rules", with(0, 5, [1, 0]), with(0, 5, [0, 1]), true),
-        (
-            "two stations, unused bits",
-            with(0, 5, [2, 0]),
-            with(0, 5, [0, 2]),
-            false,
-        ),
-        (
-            "other bits with other rules",
-            with(0, 5, [1, 0]),
-            with(1, 6, [0, 2]),
-            false,
-        ),
-        (
-            "the same bit with another meaning",
-            with(0, 5, [1, 0]),
-            with(0, 6, [0, 1]),
-            true,
-        ),
-    ];
-    for (text, installed, wanted, expected) in table {
-        assert_eq!(closes(&installed, &wanted), expected, "{text}");
-    }
 }

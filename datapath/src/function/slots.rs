@@ -169,6 +169,7 @@ mod tests {
             egress_rules: 0,
             ingress: 0,
             ingress_rules: 0,
+            connections: 0,
             chain_flow,
             chain_packet,
         }

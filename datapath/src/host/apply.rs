@@ -16,6 +16,7 @@ use crate::bpf::attach::Hook;
 use crate::bpf::maps::{LOCAL_IDS_MAX, Maps};
 use crate::diff::diff;
 use crate::diff::installed::Installed;
+use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
 use crate::lower::{Inputs, Interfaces, Tunnels, assign_tunnel_ids, keep_tunnels_of, lower};
@@ -42,8 +43,9 @@ impl Datapath {
     /// Brings one domain on this host to the state `wanted`. Idempotent. A port whose interface is missing or unusable
     /// is left untouched in the waiting state, and everything else is programmed.
     ///
-    /// [`Error::Full`] is returned after everything that fits has been programmed. If a set of rules or routes does not
-    /// fit, the domain keeps its previous tables, apart from the removals.
+    /// [`Error::Full`] is returned after everything within the domain's share has been programmed. If a set of rules
+    /// or routes does not fit, the domain keeps its previous tables, apart from the removals. If its policy has changed
+    /// meanwhile, all its traffic is denied.
     pub async fn apply(&mut self, wanted: &Forwarding) -> Result<Applied, Error> {
         self.reconnect()?;
         self.recover()?;
@@ -68,10 +70,16 @@ impl Datapath {
         let edge = self
             .apply_edge(&wanted.domain, LocalEdge::new(wanted, &numbers, &tunnels))
             .await;
-        let operations = domain_operations(&self.state.installed, &mine, &mut tables);
+        let mut operations = domain_operations(&self.state.installed, &mine, &mut tables);
+        let growth = Growth {
+            all: self.state.installed.tables(),
+            before: &mine,
+            after: &tables,
+        };
+        let fits = growth.restrict(&self.state.maps.capacities(), || mine.sizes(), &mut operations);
         self.local_stations.remove(&wanted.domain);
-        self.steps.apply(&mut self.state, wanted, &numbers, &interfaces)?;
-        let done = self.state.apply(&operations);
+        let steps_fit = self.steps.apply(&mut self.state, wanted, &numbers, &interfaces)?;
+        let done = self.state.apply(&operations).and(fits).and(steps_fit);
         self.release_interfaces(wanted, &operations).await?;
         self.links = self.netlink.links().await?;
         self.device_setup().reconcile(false).await?;

@@ -160,6 +160,7 @@ impl Datapath {
             names: BTreeMap::new(),
             edge: Default::default(),
             chains: Default::default(),
+            connection_quota: None,
         };
         self.apply(&nothing).await.map(|_| ())
     }

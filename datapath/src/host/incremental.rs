@@ -10,9 +10,11 @@ use tracing::debug;
 use super::apply::Applied;
 use super::datapath::Datapath;
 use crate::diff::installed::{Installed, StationId};
+use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Inputs, Interfaces, lower_incremental};
+use crate::lower::policy::{Extent, extend_scope};
+use crate::lower::{Inputs, Interfaces, lower_with};
 use crate::port::carrier;
 use crate::port::setup::PortState;
 use crate::table::registry::{Operation, Tables};
@@ -59,7 +61,7 @@ impl Datapath {
             }
         };
         let stations = affected_stations(change, &wanted);
-        let mine = self
+        let mut mine = self
             .state
             .installed
             .incremental_scope(numbers.domain, &wanted, &stations)
@@ -73,13 +75,26 @@ impl Datapath {
             all_installed: self.state.installed.tables(),
             set_ids: &mut self.state.set_ids,
         };
-        let mut tables = lower_incremental(&wanted, change.previous_rules.as_deref(), inputs).ok_or_else(whole)?;
+        let mut tables = lower_with(&wanted, extent(change), inputs);
+        self.state.installed.add_policy_scope(change, &tables, &mut mine);
         self.functions.set_chains(numbers.domain, &mut tables);
-        let operations = operations(&self.state.installed, &mine, tables, &stations).ok_or_else(whole)?;
+        let mut operations = operations(&self.state.installed, &mine, &mut tables, &stations).ok_or_else(whole)?;
+        let all = self.state.installed.tables();
+        let own = || all.domain_scope(numbers.domain, &BTreeSet::new()).sizes();
+        let growth = Growth {
+            all,
+            before: &mine,
+            after: &tables,
+        };
+        growth
+            .restrict(&self.state.maps.capacities(), own, &mut operations)
+            .map_err(|_| whole())?;
         let edge = self
             .apply_edge(domain, LocalEdge::new(&wanted, &numbers, &tunnels))
             .await;
-        self.steps.apply(&mut self.state, &wanted, &numbers, &interfaces)?;
+        self.steps
+            .apply(&mut self.state, &wanted, &numbers, &interfaces)?
+            .map_err(|_| whole())?;
         self.state.apply(&operations)?;
         let peers = self.state.installed.tables().peers.clone();
         let ports = if is_untouched {
@@ -148,9 +163,21 @@ pub(crate) fn with_stations(change: &Change, here: LocalStations) -> Forwarding 
             None => drop(stations.remove(key)),
         }
     }
+    for station in stations.values_mut() {
+        if let Some(Some(groups)) = change.identities.get(&station.identity) {
+            station.groups.clone_from(groups);
+        }
+    }
     Forwarding {
         stations,
         ..change.forwarding.clone()
+    }
+}
+
+pub(crate) fn extent(change: &Change) -> Extent<'_> {
+    match change.previous_rules {
+        Some(_) => Extent::Whole(&change.identities),
+        None => Extent::Endpoints,
     }
 }
 
@@ -170,7 +197,7 @@ pub(crate) fn affected_stations(change: &Change, wanted: &Forwarding) -> BTreeSe
 pub(crate) fn operations(
     installed: &Installed,
     mine: &Tables,
-    mut tables: Tables,
+    tables: &mut Tables,
     stations: &BTreeSet<StationId>,
 ) -> Option<Vec<Operation>> {
     // If an address already belongs to an FDB entry outside the change, only a full update can settle its owner.
@@ -188,12 +215,21 @@ pub(crate) fn operations(
             tables.prefixes.insert(*key, *owner);
         }
     }
-    Some(super::apply::domain_operations(installed, mine, &mut tables))
+    Some(super::apply::domain_operations(installed, mine, tables))
 }
 
 impl Installed {
+    /// Adds to `scope` the entries of the domain's rule sets that `wanted` replaces.
+    pub(crate) fn add_policy_scope(&self, change: &Change, wanted: &Tables, scope: &mut Tables) {
+        let sets = Vec::from_iter(scope.domains.values().flat_map(|it| [it.egress, it.ingress]));
+        match extent(change) {
+            Extent::Whole(_) => sets.into_iter().for_each(|set| self.tables().copy_rule_set(set, scope)),
+            Extent::Endpoints => extend_scope(scope, self.tables(), wanted, change.identities.keys().copied()),
+        }
+    }
+
     /// The domain's installed entries, for an incremental update. FDB entries and their addresses are limited to
-    /// `stations`. Returns `None` if the installed and desired segments differ.
+    /// `stations`, and rule sets are left out. Returns `None` if the installed and desired segments differ.
     pub(crate) fn incremental_scope(
         &self,
         domain: u32,
@@ -215,11 +251,7 @@ impl Installed {
         let ports = all.ports.iter();
         let own = ports.filter(|(_, port)| port.domain == domain || vnis.contains(&port.vni));
         mine.ports.extend(own.map(|(ifindex, port)| (*ifindex, *port)));
-        let value = *all.domains.get(&domain)?;
-        mine.domains.insert(domain, value);
-        for set in [value.egress, value.ingress] {
-            mine.rules.extend(members(&all.rules, set));
-        }
+        mine.domains.insert(domain, *all.domains.get(&domain)?);
         let segments: Vec<_> = mine.segments.iter().map(|(vni, segment)| (*vni, *segment)).collect();
         for (vni, segment) in segments {
             mine.floods.extend(members(&all.floods, segment.flood));

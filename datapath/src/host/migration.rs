@@ -89,7 +89,7 @@ impl Datapath {
             endpoint: None,
         });
         let maps = &self.state.maps;
-        let all = snapshot(&[&maps.nat_half_open], &maps.translations, |map| {
+        let all = snapshot(&[&maps.nat_crowded, &maps.nat_half_open], &maps.translations, |map| {
             let mut entries = map.read_all()?;
             entries.retain(|(_, entry)| Some(entry.domain) == domain);
             Ok(entries)
@@ -160,9 +160,11 @@ impl Datapath {
             }),
             &self.state.maps,
         );
-        let own = snapshot(&[&maps.step_half_open], &maps.step_flows, |map| map.read_all())?
-            .into_iter()
-            .filter(|(key, _)| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source));
+        let own = snapshot(&[&maps.step_crowded, &maps.step_half_open], &maps.step_flows, |map| {
+            map.read_all()
+        })?
+        .into_iter()
+        .filter(|(key, _)| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source));
         Ok(own
             .map(|(key, it)| TrackedStep {
                 key: (tuple(&key.tuple), key.step),

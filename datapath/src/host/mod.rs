@@ -13,5 +13,6 @@ mod observe;
 pub mod preflight;
 pub(crate) mod purge;
 pub(crate) mod refresh;
+mod rule_set;
 pub(crate) mod status;
 pub(crate) mod upgrade;

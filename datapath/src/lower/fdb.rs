@@ -5,13 +5,12 @@ use datapath_common as map;
 use ipnet::IpNet;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Sharing, host_bits};
 
-use super::groups::GroupBits;
-use super::{Inputs, NO_TUNNEL, flag, port_flags};
+use super::{Inputs, NO_TUNNEL, flag, identity, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
 /// Adds all FDB entries and their addresses. A local endpoint without an interface gets addresses but no FDB entry.
-pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, bits: &GroupBits, tables: &mut Tables) {
+pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Tables) {
     for ((vni, mac), station) in &wanted.stations {
         let server = flag(wanted.may_serve_dhcp(*vni, station), map::STATION_SERVER);
         let (vni, mac) = (vni.get(), mac.octets());
@@ -20,7 +19,7 @@ pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, bits: &GroupBits, 
                 value.flags |= map::STATION_SHARES | server | flag(sharing.secondary, map::STATION_SECONDARY);
                 shared_sources(sharing, (vni, mac), value.peer, tables);
             }
-            let groups = bits.bitmap(&station.groups);
+            let groups = identity(station);
             tables
                 .stations
                 .insert(station_key(vni, mac), map::Station { groups, ..value });
@@ -113,7 +112,7 @@ fn routers(wanted: &Forwarding, tables: &mut Tables) {
     }
 }
 
-/// Builds an FDB entry with an empty group bitmap. Returns `None` for a local endpoint without an interface.
+/// Builds an FDB entry without an identity. Returns `None` for a local endpoint without an interface.
 fn fdb_entry(station: &FdbEntry, slot: u32, inputs: &Inputs<'_>) -> Option<map::Station> {
     match station.place {
         Location::Here => inputs.interfaces.get(&station.endpoint).map(|interface| map::Station {

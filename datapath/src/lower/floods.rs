@@ -4,8 +4,7 @@
 use datapath_common::{FLOOD_PEER, FLOOD_PORT, FloodTarget, MemberKey};
 use overlay::forwarding::{Forwarding, Segment};
 
-use super::Inputs;
-use super::groups::GroupBits;
+use super::{Inputs, identity};
 use crate::table::registry::Tables;
 
 /// Adds a segment's flood list, and returns its set ID and length. An unchanged list keeps its ID.
@@ -13,10 +12,9 @@ pub(super) fn lower(
     wanted: &Forwarding,
     segment: &Segment,
     inputs: &mut Inputs<'_>,
-    bits: &GroupBits,
     tables: &mut Tables,
 ) -> (u32, u32) {
-    let mut targets = ports(wanted, segment, inputs, bits);
+    let mut targets = ports(wanted, segment, inputs);
     targets.extend(hosts(segment, inputs));
     targets.sort_unstable();
     if targets.is_empty() {
@@ -37,7 +35,7 @@ pub(super) fn lower(
 }
 
 /// The segment's local ports that have an interface.
-fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>, bits: &GroupBits) -> Vec<FloodTarget> {
+fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>) -> Vec<FloodTarget> {
     let here = wanted
         .ports
         .iter()
@@ -49,7 +47,7 @@ fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>, bits: &Gro
             target: inputs.interfaces.get(name)?.ifindex,
             endpoint: *inputs.ids.endpoints.get(name)?,
             zero: 0,
-            groups: station.map_or([0; 4], |station| bits.bitmap(&station.groups)),
+            groups: station.map_or([0; 4], identity),
         })
     });
     targets.collect()

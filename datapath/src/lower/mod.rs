@@ -1,16 +1,17 @@
 //! Lowers a domain's desired forwarding state to map entries.
 //!
 //! The code is pure: interfaces, local IDs, tunnels and the installed tables are inputs. The installed tables only
-//! influence the choice of IDs. Unchanged rule sets, next hop sets, flood lists and routers keep their IDs, and groups
-//! keep their bits, so that they need not be rewritten.
+//! influence the choice of IDs. Unchanged rule sets, next hop sets, flood lists and routers keep their IDs, so that
+//! they need not be rewritten.
 
 pub(crate) mod edge;
 mod fdb;
 mod floods;
-mod groups;
 pub(crate) mod host_routes;
 pub(crate) mod maglev;
+pub(crate) mod policy;
 pub(crate) mod routes;
+pub(crate) mod rule_index;
 mod rules;
 #[cfg(test)]
 pub(crate) mod sim;
@@ -23,11 +24,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use datapath_common as map;
-use overlay::forwarding::{Forwarding, Rule, Segment};
+use overlay::forwarding::{FdbEntry, Forwarding, Segment};
 use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::Encapsulation;
 
-pub(crate) use groups::{and, or, tested_bits, without};
+use self::policy::Extent;
 pub(crate) use tunnels::{LocalVtep, Tunnels, assign_tunnel_ids, keep_tunnels_of};
 
 use crate::table::ids::DomainIds;
@@ -71,25 +72,14 @@ impl Inputs<'_> {
     }
 }
 
-/// Like [`lower`], but for only the FDB entries in `wanted`. Returns `None` if their group bits depend on the other
-/// entries.
-pub(crate) fn lower_incremental(
-    wanted: &Forwarding,
-    previous_rules: Option<&[Rule]>,
-    inputs: Inputs<'_>,
-) -> Option<Tables> {
-    let bits = groups::choose_incremental(wanted, previous_rules, &inputs)?;
-    Some(lower_with(wanted, inputs, &bits))
-}
-
 /// Computes the tables of one domain. A port without an interface is left out, so it can neither send nor receive. An
 /// FDB entry whose host has no tunnel points to [`NO_TUNNEL`].
 pub(crate) fn lower(wanted: &Forwarding, inputs: Inputs<'_>) -> Tables {
-    let bits = groups::choose(wanted, &inputs);
-    lower_with(wanted, inputs, &bits)
+    lower_with(wanted, Extent::Whole(&BTreeMap::new()), inputs)
 }
 
-fn lower_with(wanted: &Forwarding, mut inputs: Inputs<'_>, bits: &groups::GroupBits) -> Tables {
+/// Like [`lower`], but `wanted` may have only some FDB entries. It must have all local ones.
+pub(crate) fn lower_with(wanted: &Forwarding, extent: Extent<'_>, mut inputs: Inputs<'_>) -> Tables {
     let vteps = inputs.tunnels.peers.iter().map(|(number, peer)| (peer.remote, *number));
     let mut tables = Tables {
         peers: inputs.tunnels.peers.clone(),
@@ -99,15 +89,15 @@ fn lower_with(wanted: &Forwarding, mut inputs: Inputs<'_>, bits: &groups::GroupB
     if wanted.networks.is_empty() {
         return tables;
     }
-    rules::lower(wanted, &mut inputs, bits, &mut tables);
+    fdb::lower(wanted, &inputs, &mut tables);
+    policy::lower(wanted, extent, &mut inputs, &mut tables);
     let routers = routes::lower(wanted, &mut inputs, &mut tables);
     for (network, segment) in &wanted.networks {
         let mut value = lower_segment(wanted, network, segment, inputs.ids.domain, &routers);
-        (value.flood, value.flood_targets) = floods::lower(wanted, segment, &mut inputs, bits, &mut tables);
+        (value.flood, value.flood_targets) = floods::lower(wanted, segment, &mut inputs, &mut tables);
         tables.segments.insert(segment.vni.get(), value);
     }
     lower_ports(wanted, &inputs, &mut tables);
-    fdb::lower(wanted, &inputs, bits, &mut tables);
     tables
 }
 
@@ -174,6 +164,11 @@ fn lower_ports(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Tables) {
             tables.ports.insert(interface.ifindex, value);
         }
     }
+}
+
+/// An FDB entry's identity, as the maps hold it between updates.
+fn identity(station: &FdbEntry) -> map::Groups {
+    [station.identity, station.identity, 0, 0]
 }
 
 fn port_flags(interface: Interface) -> u32 {

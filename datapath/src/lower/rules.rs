@@ -1,13 +1,11 @@
 //! Lowers a domain's policy rules to one ordered list per direction.
 
+use std::collections::BTreeSet;
+
 use datapath_common as map;
 use ipnet::IpNet;
-use overlay::forwarding::{Action, Direction, Forwarding, Peer, Protocol, Rule};
-use overlay::object::domain::DefaultPolicy;
+use overlay::forwarding::{Action, Direction, Group, Peer, Protocol, Rule};
 
-use super::Inputs;
-use super::groups::GroupBits;
-use crate::table::registry::Tables;
 use crate::table::tables::{PREFIX_HEAD, address, trie_length};
 
 /// Protocol numbers (IANA).
@@ -20,61 +18,39 @@ const ALL_PORTS: (u16, u16) = (0, u16::MAX);
 /// An empty port range.
 const NO_PORTS: (u16, u16) = (1, 0);
 
-/// Adds the domain's default action and both rule lists. An unchanged list keeps its set ID. If any rule cannot be
-/// lowered, none is installed and the domain denies all traffic.
-pub(super) fn lower(wanted: &Forwarding, inputs: &mut Inputs<'_>, bits: &GroupBits, tables: &mut Tables) {
-    let number = inputs.ids.domain;
-    let installed = inputs.installed.domains.get(&number);
-    let lists = [Direction::Egress, Direction::Ingress].map(|direction| list(&wanted.rules, direction, bits));
-    let is_encodable = lists.iter().all(Option::is_some);
-    let [egress, ingress] = lists.map(|list| list.filter(|_| is_encodable).unwrap_or_default());
-    let domain = map::Domain {
-        flags: if is_encodable { default_flags(wanted) } else { 0 },
-        slot: map::slot::domain(number),
-        egress_rules: count(&egress),
-        egress: add_set(egress, installed.map(|domain| domain.egress), inputs, tables),
-        ingress_rules: count(&ingress),
-        ingress: add_set(ingress, installed.map(|domain| domain.ingress), inputs, tables),
-        chain_flow: installed.map_or(0, |domain| domain.chain_flow),
-        chain_packet: installed.map_or(0, |domain| domain.chain_packet),
-    };
-    tables.domains.insert(number, domain);
+/// Numbers the groups of one direction by first use, so that a change of the other direction does not renumber them.
+#[derive(Debug, Default)]
+pub(super) struct GroupIds {
+    /// Indexed by group.
+    ids: Vec<Option<u16>>,
+    next: u16,
 }
 
-/// The default action for connections that match no rule, encoded for `Domain::flags`.
-pub(super) fn default_flags(wanted: &Forwarding) -> u32 {
-    match wanted.default_policy {
-        DefaultPolicy::Allow => map::DOMAIN_ALLOW,
-        DefaultPolicy::Deny => 0,
+impl GroupIds {
+    fn assign(&mut self, group: Group) -> u16 {
+        let group = usize::from(group);
+        self.ids.resize(self.ids.len().max(group + 1), None);
+        *self.ids[group].get_or_insert_with(|| {
+            self.next += 1;
+            self.next - 1
+        })
+    }
+
+    /// The IDs of those groups that the direction uses, sorted.
+    pub(super) fn of(&self, groups: &BTreeSet<Group>) -> impl Iterator<Item = u16> + use<> {
+        let mut ids = Vec::from_iter(groups.iter().filter_map(|it| *self.ids.get(usize::from(*it))?));
+        ids.sort_unstable();
+        ids.into_iter()
     }
 }
 
-fn count(rules: &[map::Rule]) -> u32 {
-    u32::try_from(rules.len()).unwrap_or(u32::MAX)
-}
-
-/// Adds a rule list and returns its set ID, reusing the `installed` ID if the rules are unchanged.
-fn add_set(rules: Vec<map::Rule>, installed: Option<u32>, inputs: &mut Inputs<'_>, tables: &mut Tables) -> u32 {
-    if rules.is_empty() {
-        return 0;
-    }
-    let kept = installed.filter(|set| *set != 0 && inputs.installed.rules_of(*set) == rules);
-    let set = kept.unwrap_or_else(|| inputs.allocate_set_id());
-    let members = (0..)
-        .zip(rules)
-        .map(|(index, rule)| (map::MemberKey { set, index }, rule));
-    tables.rules.extend(members);
-    set
-}
-
-/// Lowers the rules of one direction. Returns `None` if a rule references an endpoint group that has no bit in the
-/// group bitmap.
+/// Lowers the rules of one direction.
 ///
 /// Consecutive rules of one policy share a policy number, and the eBPF programs evaluate them together. A policy with a
 /// conflict has several versions, and the programs count the versions that allow a packet. Each version's rules must
 /// therefore be contiguous under one number, so a new number starts whenever the version decreases.
-pub(super) fn list(rules: &[Rule], direction: Direction, bits: &GroupBits) -> Option<Vec<map::Rule>> {
-    let mut policy = 0;
+pub(super) fn list(rules: &[Rule], direction: Direction) -> (Vec<map::Rule>, GroupIds) {
+    let (mut policy, mut ids) = (0, GroupIds::default());
     let mut before: Option<&Rule> = None;
     let mut lowered = Vec::new();
     for rule in rules.iter().filter(|rule| rule.direction == direction) {
@@ -82,24 +58,21 @@ pub(super) fn list(rules: &[Rule], direction: Direction, bits: &GroupBits) -> Op
             policy += 1;
         }
         before = Some(rule);
-        lowered.push(lower_rule(rule, policy, bits)?);
+        lowered.push(lower_rule(rule, policy, &mut ids));
     }
-    Some(lowered)
+    (lowered, ids)
 }
 
-fn lower_rule(rule: &Rule, policy: u32, bits: &GroupBits) -> Option<map::Rule> {
-    let subject = match rule.subject {
-        None => map::ANY,
-        Some(group) => bits.of(group)?,
-    };
+fn lower_rule(rule: &Rule, policy: u32, ids: &mut GroupIds) -> map::Rule {
+    let subject = rule.subject.map_or(map::ANY, |group| ids.assign(group));
     let (peer, prefix) = match &rule.peer {
         Peer::Any => (map::ANY, None),
-        Peer::Group(group) => (bits.of(*group)?, None),
+        Peer::Group(group) => (ids.assign(*group), None),
         Peer::Prefix(prefix @ IpNet::V4(_)) => (map::PREFIX4, Some(prefix)),
         Peer::Prefix(prefix @ IpNet::V6(_)) => (map::PREFIX6, Some(prefix)),
     };
     let (protocol, (port_low, port_high)) = protocol(&rule.protocol, rule.action);
-    Some(map::Rule {
+    map::Rule {
         policy,
         version: rule.version,
         versions: rule.versions,
@@ -111,13 +84,14 @@ fn lower_rule(rule: &Rule, policy: u32, bits: &GroupBits) -> Option<map::Rule> {
         port_high,
         prefix_length: prefix.map_or(0, |p| trie_length(p.addr(), p.prefix_len()) - PREFIX_HEAD),
         address: prefix.map_or([0; 16], |prefix| address(prefix.network())),
-    })
+    }
 }
 
 fn action(action: Action) -> u16 {
     match action {
         Action::Allow => map::ACTION_ALLOW,
         Action::Deny => map::ACTION_DENY,
+        Action::Reject => map::ACTION_REJECT,
         Action::Audit => map::ACTION_AUDIT,
     }
 }
@@ -143,7 +117,9 @@ fn protocol(protocol: &Protocol, action: Action) -> (u16, (u16, u16)) {
             (kind(*t) | u16::from(*c), kind(*t) | u16::from(*c)),
         ),
         // An ICMP code without a type cannot be encoded as a range. No valid policy has one, but fail closed anyway.
-        Protocol::Icmp(None, Some(_)) if action == Action::Deny => (map::ICMP_OF_FAMILY, ALL_PORTS),
+        Protocol::Icmp(None, Some(_)) if matches!(action, Action::Deny | Action::Reject) => {
+            (map::ICMP_OF_FAMILY, ALL_PORTS)
+        }
         Protocol::Icmp(None, Some(_)) => (map::ICMP_OF_FAMILY, NO_PORTS),
         Protocol::Number(number) => ((*number).into(), ALL_PORTS),
     }
@@ -168,8 +144,7 @@ mod tests {
     }
 
     fn lowered(rules: &[Rule]) -> Vec<map::Rule> {
-        let same = GroupBits::identity([1, 2]);
-        list(rules, Direction::Ingress, &same).expect("every group has a bit")
+        list(rules, Direction::Ingress).0
     }
 
     #[test]
@@ -225,7 +200,7 @@ mod tests {
         let v6 = "2001:db8::1/32".parse().expect("a prefix");
         let table = [
             (Peer::Any, map::ANY, 0, [0; 16]),
-            (Peer::Group(2), 2, 0, [0; 16]),
+            (Peer::Group(7), 1, 0, [0; 16]),
             (Peer::Prefix(v4), map::PREFIX4, 96 + 23, map::mapped([10, 1, 2, 0])),
             (
                 Peer::Prefix(v6),
@@ -243,7 +218,7 @@ mod tests {
             let rule = lowered(&[rule])[0];
             assert_eq!(
                 (rule.subject, rule.peer, rule.prefix_length, rule.address),
-                (1, number, length, address),
+                (0, number, length, address),
                 "{peer:?}"
             );
         }
@@ -259,8 +234,7 @@ mod tests {
         let rules = [of("a"), of("a"), out, of("a"), of("b"), of("a")];
         let numbers: Vec<u32> = lowered(&rules).iter().map(|rule| rule.policy).collect();
         assert_eq!(numbers, [0, 0, 0, 1, 2]);
-        let egress = list(&rules, Direction::Egress, &GroupBits::default()).expect("no groups");
-        assert_eq!(egress.len(), 1);
+        assert_eq!(list(&rules, Direction::Egress).0.len(), 1);
     }
 
     #[test]
@@ -280,14 +254,5 @@ mod tests {
         ];
         let numbers: Vec<u32> = lowered(&rules).iter().map(|rule| rule.policy).collect();
         assert_eq!(numbers, [0, 1, 1, 1]);
-    }
-
-    #[test]
-    fn rule_with_unassigned_group_cannot_be_lowered() {
-        let rule = Rule {
-            subject: Some(7),
-            ..rule("p", Protocol::Any, Action::Deny)
-        };
-        assert_eq!(list(&[rule], Direction::Ingress, &GroupBits::default()), None);
     }
 }

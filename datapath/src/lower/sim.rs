@@ -70,6 +70,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         place,
         addresses,
         prefixes: BTreeSet::new(),
+        identity: 0,
         groups: BTreeSet::new(),
         sharing: None,
     };
@@ -94,6 +95,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
+        connection_quota: None,
     }
 }
 
@@ -160,7 +162,9 @@ pub(crate) fn group<const N: usize>(wanted: &mut Forwarding, endpoint: &str, gro
         .stations
         .values_mut()
         .find(|station| station.endpoint == label(endpoint));
-    station.expect("endpoint exists").groups = groups.into();
+    let station = station.expect("endpoint exists");
+    station.identity = groups.iter().map(|group| 1 << group).sum();
+    station.groups = groups.into();
 }
 
 pub(crate) fn peer(remote: &str) -> map::Peer {
@@ -241,9 +245,9 @@ pub(crate) fn station(vni: u32, mac: [u8; 6], peer: u32) -> (map::StationKey, ma
     (station_key(vni, mac), value)
 }
 
-/// Sets the group bitmap of an FDB entry.
-pub(crate) fn grouped((key, value): (map::StationKey, map::Station), groups: u64) -> (map::StationKey, map::Station) {
-    let groups = [groups, 0, 0, 0];
+/// Sets the identity of an FDB entry.
+pub(crate) fn grouped((key, value): (map::StationKey, map::Station), identity: u64) -> (map::StationKey, map::Station) {
+    let groups = [identity, identity, 0, 0];
     (key, map::Station { groups, ..value })
 }
 
@@ -286,6 +290,6 @@ pub(crate) fn to_port(ifindex: u32, groups: u64) -> map::FloodTarget {
         target: ifindex,
         endpoint: 12,
         zero: 0,
-        groups: [groups, 0, 0, 0],
+        groups: [groups, groups, 0, 0],
     }
 }

@@ -4,13 +4,12 @@ pub(crate) mod incremental;
 
 use std::collections::BTreeSet;
 
-use overlay::forwarding::{Direction, Peer};
 use overlay::object::domain::DefaultPolicy;
 
 use super::*;
 use crate::lower::sim::{
     LOCAL_MAC, REMOTE_MAC, ROUTER_MAC, SEGMENT, flooding, forwarding, grouped, interfaces, ip, local_station,
-    lower_onto, lowered, mac, neighbour, peer, routed, rule, station, station_key, to_port, tunnels, vni,
+    lower_onto, lowered, mac, neighbour, peer, routed, station, station_key, to_port, tunnels, vni,
 };
 use crate::table::registry::Prefix;
 use crate::table::tables::{family, trie_length};
@@ -35,6 +34,7 @@ fn simple_domain_lowers_to_expected_tables() {
         ingress_rules: 0,
         chain_flow: 0,
         chain_packet: 0,
+        connections: 0,
     };
     let expected = Tables {
         ports: [(33, port)].into(),
@@ -63,7 +63,7 @@ fn router_has_an_fdb_entry_in_each_segment() {
         tables.stations,
         [
             grouped(local_station(), 1 << 1),
-            grouped(station(100, REMOTE_MAC, 5), 1 << 3),
+            grouped(station(100, REMOTE_MAC, 5), 1 << 3 | 1 << 9),
             station(100, ROUTER_MAC, map::ROUTER),
             station(200, ROUTER_MAC, map::ROUTER),
         ]
@@ -148,15 +148,17 @@ fn each_direction_has_a_set_of_rules() {
     let tables = lower_onto(&Tables::default(), &routed("red"));
     let domain = tables.domains[&11];
     assert_eq!((domain.egress_rules, domain.ingress_rules), (1, 1));
-    let rules = |set| {
+    let rules = Vec::from_iter(
         tables
-            .rules_of(set)
+            .rules
             .iter()
-            .map(|r| (r.subject, r.peer, r.port_low))
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(rules(domain.egress), [(3, map::ANY, 53)]);
-    assert_eq!(rules(domain.ingress), [(1, 3, 80)]);
+            .map(|(key, it)| (key.set, key.subject, key.peer, it.rule.port_low)),
+    );
+    assert_eq!(
+        rules,
+        [(domain.ingress, 0, 1, 80)],
+        "the egress rule applies only to a remote endpoint"
+    );
     let mut numbers = vec![domain.egress, domain.ingress, tables.segments[&100].router];
     numbers.extend(tables.hops.keys().map(|key| key.set).collect::<BTreeSet<_>>());
     let distinct: BTreeSet<u32> = numbers.iter().copied().collect();
@@ -222,17 +224,6 @@ fn default_deny_clears_the_allow_flag() {
         ..forwarding("red")
     };
     assert_eq!(lower_onto(&Tables::default(), &wanted).domains[&11].flags, 0);
-}
-
-#[test]
-fn domain_with_too_many_policy_groups_denies_all_traffic() {
-    let mut wanted = routed("red");
-    wanted.rules = (0..300)
-        .map(|group| rule(Direction::Ingress, Some(group), Peer::Any, 1))
-        .collect();
-    let tables = lower_onto(&Tables::default(), &wanted);
-    let domain = tables.domains[&11];
-    assert_eq!((domain.flags, domain.ingress_rules, tables.rules.len()), (0, 0, 0));
 }
 
 #[test]

@@ -134,6 +134,7 @@ mod tests {
             ingress_rules: 3,
             chain_flow: 0,
             chain_packet: 0,
+            connections: 0,
         };
         let installed = Tables {
             domains: [(7, domain)].into(),

@@ -1,5 +1,7 @@
 //! Measures the use of the conntrack quotas.
 
+use std::collections::BTreeMap;
+
 use datapath_common::{Capacity, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use overlay::name::{DomainName, EndpointName};
 
@@ -28,6 +30,20 @@ impl QuotaUse {
             .checked_div(self.limit)
             .map_or(100, |percent| percent.min(100) as u8)
     }
+}
+
+/// The established connections of each domain.
+pub(crate) fn by_domain(state: &MapState) -> Result<BTreeMap<DomainName, u64>, Error> {
+    let counters = state.maps.established.read()?.into_iter();
+    let domains = counters
+        .filter(|(key, _)| key & ESTABLISHED_DOMAIN != 0)
+        .filter_map(|(key, count)| {
+            Some((
+                state.ids.name(key & !ESTABLISHED_DOMAIN)?.domain.clone(),
+                counter_value(count),
+            ))
+        });
+    Ok(domains.collect())
 }
 
 pub(crate) fn fullest(state: &MapState, capacity: Capacity) -> Result<Option<QuotaUse>, Error> {

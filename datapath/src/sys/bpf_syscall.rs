@@ -61,6 +61,8 @@ struct Batch {
 pub(crate) struct MapHandle<K, V> {
     name: &'static str,
     map: OwnedFd,
+    /// The maximum number of entries.
+    pub(crate) capacity: usize,
     has_batches: bool,
     types: PhantomData<fn() -> (K, V)>,
 }
@@ -119,6 +121,7 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
         Ok(Self {
             name,
             map: map.map_err(|e| Error::map("open", name)(MapError::IoError(e)))?,
+            capacity: info.max_entries() as usize,
             has_batches: true,
             types: PhantomData,
         })

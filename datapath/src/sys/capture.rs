@@ -10,6 +10,7 @@ use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 
 use super::packet_socket::PacketSocket;
+use super::socket_filter::SocketFilter;
 
 const BUFFER: usize = 8 << 20;
 
@@ -39,9 +40,14 @@ pub struct Captured {
 impl Capture {
     /// Starts to buffer frames.
     pub fn open(ifindex: u32, snap_length: u32) -> io::Result<Self> {
+        Self::with_filter(ifindex, snap_length, SocketFilter::accept(u32::MAX))
+    }
+
+    /// Starts to buffer the frames that pass `filter`.
+    pub fn with_filter(ifindex: u32, snap_length: u32, filter: SocketFilter) -> io::Result<Self> {
         // Skip marked packets: chains reinject packets with a mark, so they would appear twice.
         let unmarked = [((libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned(), 0)];
-        let socket = PacketSocket::with_snap_length(ifindex, libc::ETH_P_ALL as u16, &unmarked, u32::MAX)?;
+        let socket = PacketSocket::with_filter(ifindex, libc::ETH_P_ALL as u16, &filter.with_bytes(&unmarked))?;
         setsockopt(&socket.0, sockopt::RcvBufForce, &BUFFER)?;
         let capture = Self {
             socket,

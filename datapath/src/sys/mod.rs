@@ -14,4 +14,5 @@ pub(crate) mod offload;
 pub(crate) mod packet_socket;
 pub(crate) mod qdisc;
 pub(crate) mod routes;
+pub(crate) mod socket_filter;
 pub(crate) mod tunnel;

@@ -7,6 +7,8 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socket};
 
+use super::socket_filter::SocketFilter;
+
 /// Bytes read per frame; enough for ARP and ND.
 const SNAP_LENGTH: usize = 96;
 /// Maximum number of frames per call of `receive`.
@@ -18,35 +20,21 @@ pub(crate) struct PacketSocket(pub(super) OwnedFd);
 impl PacketSocket {
     /// Opens a socket whose filter accepts only frames that match all `(offset, value)` pairs in `bytes`.
     pub(crate) fn open(ifindex: u32, ether_type: u16, bytes: &[(u32, u8)]) -> io::Result<Self> {
-        Self::with_snap_length(ifindex, ether_type, bytes, SNAP_LENGTH as u32)
+        Self::with_filter(
+            ifindex,
+            ether_type,
+            &SocketFilter::accept(SNAP_LENGTH as u32).with_bytes(bytes),
+        )
     }
 
-    pub(crate) fn with_snap_length(
-        ifindex: u32,
-        ether_type: u16,
-        bytes: &[(u32, u8)],
-        length: u32,
-    ) -> io::Result<Self> {
+    pub(crate) fn with_filter(ifindex: u32, ether_type: u16, filter: &SocketFilter) -> io::Result<Self> {
         let socket = socket(
             AddressFamily::Packet,
             SockType::Raw,
             SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
             None,
         )?;
-        let op = |code: u32, jt, k| libc::sock_filter {
-            code: code as u16,
-            jt,
-            jf: 0,
-            k,
-        };
-        let tests = bytes.iter().flat_map(|(offset, byte)| {
-            [
-                op(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, *offset),
-                op(libc::BPF_JMP | libc::BPF_JEQ, 1, (*byte).into()),
-                op(libc::BPF_RET, 0, 0),
-            ]
-        });
-        let mut code: Vec<_> = tests.chain([op(libc::BPF_RET, 0, length)]).collect();
+        let mut code = filter.code();
         let filter = libc::sock_fprog {
             len: code.len() as u16,
             filter: code.as_mut_ptr(),

@@ -2,5 +2,6 @@
 
 pub(crate) mod ids;
 pub(crate) mod registry;
+pub(crate) mod rule_sets;
 pub(crate) mod set_ids;
 pub(crate) mod tables;

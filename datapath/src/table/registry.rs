@@ -26,8 +26,12 @@ macro_rules! map_table {
                 segments Segment "SEGMENTS": u32 => abi::Segment;
                 /// Rule sets and function chains of each domain.
                 domains Domain "DOMAINS": u32 => abi::Domain;
-                /// Policy rules, by set.
-                rules Rule "RULES": abi::MemberKey => abi::Rule;
+                /// The selector groups of each identity, by rule set.
+                groups Groups "GROUPS": abi::GroupsKey => abi::GroupList;
+                /// Policy rules, by set and subject.
+                rules Rule "RULES": abi::RuleKey => abi::IndexedRule;
+                /// The prefixes of policy rules, by set and subject.
+                rule_prefixes RulePrefix "RULE_PREFIXES": Prefix<abi::RouteKey> => abi::PrefixPeer;
                 /// Routes, by router.
                 routes Route "ROUTES": Prefix<abi::RouteKey> => abi::Route;
                 /// Next hops, by set.
@@ -74,6 +78,7 @@ macro_rules! map_table {
                 chain "CHAIN": u32 => u32, Persistent;
                 translations "TRANSLATIONS": abi::ConnectionKey => abi::nat::Translation, Persistent;
                 nat_half_open "NAT_HALF_OPEN": abi::ConnectionKey => abi::nat::Translation, Persistent;
+                nat_crowded "NAT_CROWDED": abi::ConnectionKey => abi::nat::Translation, Persistent;
                 choices "CHOICES": abi::ConnectionKey => abi::nat::Choice, Persistent;
                 station_choices "STATION_CHOICES": abi::ConnectionKey => abi::nat::StationChoice, Persistent;
                 time_wait "TIME_WAIT": abi::nat::TimeWaitKey => abi::nat::TcpMark, Persistent;
@@ -85,6 +90,7 @@ macro_rules! map_table {
                 steps "STEPS": u32 => abi::step::Step, Layout;
                 step_programs "STEP_PROGRAMS": u32 => u32, Layout;
                 step_flows "STEP_FLOWS": abi::step::StepKey => abi::step::StepFlow, Persistent;
+                step_crowded "STEP_CROWDED": abi::step::StepKey => abi::step::StepFlow, Persistent;
                 step_half_open "STEP_HALF_OPEN": abi::step::StepKey => abi::step::StepFlow, Persistent;
             }
             // Only pinned here; each user opens its own handle.
@@ -156,6 +162,26 @@ pub(crate) enum Operation {
     Bump(u32),
 }
 
+impl Operation {
+    /// The key of the set member that it inserts, if any. Entries that reference a set assume that it is complete.
+    pub(crate) fn set_member(&self) -> Option<Key> {
+        let Self::Put(entry) = self else { return None };
+        let key = entry.key();
+        matches!(
+            key,
+            Key::Groups(_) | Key::Rule(_) | Key::RulePrefix(_) | Key::Route(_) | Key::Hop(_) | Key::Flood(_)
+        )
+        .then_some(key)
+    }
+}
+
+/// A number of entries of a map.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Size {
+    pub(crate) table: &'static str,
+    pub(crate) entries: usize,
+}
+
 macro_rules! tables {
     (
         desired { $($(#[$doc:meta])+ $field:ident $variant:ident $name:literal: $key:ty => $value:ty;)+ }
@@ -191,6 +217,12 @@ macro_rules! tables {
                     $(Self::$variant(key, _) => Key::$variant(key),)+
                 }
             }
+
+            pub(crate) fn table(self) -> &'static str {
+                match self {
+                    $(Self::$variant(..) => $name,)+
+                }
+            }
         }
 
         impl Tables {
@@ -203,6 +235,17 @@ macro_rules! tables {
                     )+
                     Operation::Bump(_) => None,
                 }
+            }
+
+            pub(crate) fn has(&self, key: Key) -> bool {
+                match key {
+                    $(Key::$variant(key) => self.$field.contains_key(&key),)+
+                }
+            }
+
+            /// The number of entries of each map, in the order of the table.
+            pub(crate) fn sizes(&self) -> Vec<Size> {
+                vec![$(Size { table: $name, entries: self.$field.len() }),+]
             }
 
             /// The names of the maps whose content differs.

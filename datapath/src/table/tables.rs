@@ -5,9 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use datapath_common::{
-    Address, FloodTarget, Hop, MemberKey, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, Rule, mapped,
-};
+use datapath_common::{Address, FloodTarget, Hop, MemberKey, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, mapped};
 
 use super::registry::{Prefix, Tables};
 
@@ -26,11 +24,6 @@ impl Tables {
             .chain(self.services.keys().map(|it| it.domain))
             .chain(self.stations.values().map(|station| station.endpoint))
             .collect()
-    }
-
-    /// The rules of a set, in their order.
-    pub(crate) fn rules_of(&self, set: u32) -> Vec<Rule> {
-        members(&self.rules, set).map(|(_, rule)| *rule).collect()
     }
 
     /// The next hops of a set, in their order.
@@ -68,7 +61,7 @@ impl Tables {
 
     /// Whether a set or a router uses this ID.
     pub(crate) fn has_set_id(&self, number: u32) -> bool {
-        members(&self.rules, number).next().is_some()
+        self.rule_sets().any(|set| set == number)
             || members(&self.hops, number).next().is_some()
             || members(&self.floods, number).next().is_some()
             || self.routes_of(number).next().is_some()
@@ -79,7 +72,7 @@ impl Tables {
     /// The highest ID of any set or router.
     pub(crate) fn highest_set_id(&self) -> u32 {
         let sets = [
-            self.rules.last_key_value().map(|(key, _)| key.set),
+            self.rule_sets().max(),
             self.hops.last_key_value().map(|(k, _)| k.set),
             self.floods.last_key_value().map(|(k, _)| k.set),
         ];
@@ -117,6 +110,21 @@ pub(crate) fn first_prefix(vni: u32) -> Prefix<PrefixKey> {
 /// The members of a set, in their order.
 pub(crate) fn members<V>(sets: &BTreeMap<MemberKey, V>, set: u32) -> impl Iterator<Item = (&MemberKey, &V)> {
     sets.range(MemberKey { set, index: 0 }..=MemberKey { set, index: u32::MAX })
+}
+
+/// The distinct values of the first field of a map's keys, found without visiting every key.
+pub(crate) fn distinct_first_fields<K: Ord, V>(
+    map: &BTreeMap<K, V>,
+    first: impl Fn(&K) -> u32,
+    lowest: impl Fn(u32) -> K,
+) -> impl Iterator<Item = u32> {
+    let mut from = Some(0);
+    std::iter::from_fn(move || {
+        let (key, _) = map.range(lowest(from?)..).next()?;
+        let found = first(key);
+        from = found.checked_add(1);
+        Some(found)
+    })
 }
 
 /// The family field of a trie key: 4 or 6.

@@ -22,6 +22,7 @@ fn station(number: u32, hosts: &[membership::id::NodeId]) -> (Mac, FdbEntry) {
         place: Location::Host(host),
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: BTreeSet::new(),
+        identity: 1 + u64::from(number % 8),
         groups: [u16::try_from(number % 8).expect("small")].into(),
         sharing: None,
     };
@@ -86,7 +87,8 @@ fn one_endpoint_among_many() {
     add(&mut wanted, STATIONS);
     timed("one station more", &mut || a.apply(&wanted).operations);
     let key = (vni(100), station(7, &hosts).0);
-    wanted.stations.get_mut(&key).expect("exists").groups = [1, 2].into();
+    let relabelled = wanted.stations.get_mut(&key).expect("exists");
+    (relabelled.identity, relabelled.groups) = (100, [1, 2].into());
     timed("one in other groups", &mut || a.apply(&wanted).operations);
     wanted.rules.push(Rule {
         subject: None,
@@ -95,7 +97,8 @@ fn one_endpoint_among_many() {
     timed("one rule more", &mut || a.apply(&wanted).operations);
     for number in 20..30 {
         let key = (vni(100), station(number, &hosts).0);
-        wanted.stations.get_mut(&key).expect("exists").groups = BTreeSet::new();
+        let relabelled = wanted.stations.get_mut(&key).expect("exists");
+        (relabelled.identity, relabelled.groups) = (0, BTreeSet::new());
     }
     timed("ten in no groups", &mut || a.apply(&wanted).operations);
     wanted.ports.remove(&label("web-3"));

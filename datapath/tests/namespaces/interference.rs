@@ -141,8 +141,8 @@ fn full_map_is_reported_and_the_rest_is_programmed() {
     let fits = domain("red", 100, &workloads[..1], &a, &[&b]);
     a.program(&fits);
     let mut wanted = domain("red", 100, &workloads, &a, &[&b]);
-    // One segment more than the map holds.
-    for number in 1000..1000 + 65_536 {
+    // More than a domain's share of the map.
+    for number in 1000..1000 + 80_000 {
         let segment = Segment {
             vni: vni(number),
             mtu: 1430,
@@ -180,7 +180,7 @@ fn oversized_rule_set_keeps_the_previous_rules() {
     a.program(&denies);
     let mut allows = domain("red", 100, &workloads, &a, &[&b]);
     // Enough rules to overflow the map.
-    allows.rules = vec![of(Action::Audit); 262_144];
+    allows.rules = vec![of(Action::Audit); 320_000];
     for _ in 0..2 {
         let refused = a.try_apply(&allows);
         assert!(matches!(refused, Err(Error::Full { table: "RULES" })), "{refused:?}");

@@ -363,6 +363,7 @@ fn change_to_domain_without_local_networks_needs_no_full_apply() {
         endpoints: [label("web")].into(),
         stations: [].into(),
         previous_rules: None,
+        identities: Default::default(),
     };
     assert_eq!(a.change(&change).operations, 0);
     assert!(a.domains().is_empty());
@@ -391,6 +392,7 @@ fn replaced_tap_is_attached_by_change_to_other_stations() {
             .map(|(key, it)| (key, Some(it)))
             .collect(),
         previous_rules: None,
+        identities: Default::default(),
     };
     a.namespace.must("ip link delete tap0");
     a.namespace.must("ip tuntap add dev tap0 mode tap");

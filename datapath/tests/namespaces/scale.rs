@@ -33,6 +33,7 @@ fn station(number: u32) -> (Mac, FdbEntry) {
         place: Location::Host(host(number)),
         addresses: [[10, 1 + a, b, c].into()].into(),
         prefixes: [].into(),
+        identity: 0,
         groups: [].into(),
         sharing: None,
     };
@@ -62,6 +63,7 @@ fn station_change(wanted: &Forwarding, number: u32, comes: bool) -> Change {
     let (mac, station) = station(number);
     Change {
         previous_rules: None,
+        identities: Default::default(),
         forwarding: Forwarding {
             stations: BTreeMap::new(),
             ..wanted.clone()
@@ -84,6 +86,7 @@ fn domain_with_ports(a: &Host, b: &Host, namespaces: &[Namespace]) -> Forwarding
             place: Location::Here,
             addresses: [ip].into(),
             prefixes: [].into(),
+            identity: 0,
             groups: [].into(),
             sharing: None,
         };

@@ -127,6 +127,7 @@ fn verify_repairs_modified_maps() {
         "PREFIXES",
         "SEGMENTS",
         "DOMAINS",
+        "GROUPS",
         "RULES",
         "ROUTES",
         "HOPS",

@@ -90,6 +90,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
+        connection_quota: None,
     };
     for workload in workloads {
         let mac = Mac::try_from(workload.mac(number)).expect("a unicast address");
@@ -108,6 +109,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 place,
                 addresses,
                 prefixes: [].into(),
+                identity: 0,
                 groups: [].into(),
                 sharing: None,
             },

@@ -19,15 +19,10 @@ use crate::rules::{ALLOW, DENY, set_rules};
 #[test]
 fn flooding_applies_egress_and_ingress_rules() {
     let Some(mut harness) = flood_harness() else { return };
-    let group = |number: u16| {
-        let mut groups = [0; 4];
-        groups[usize::from(number / 64)] = 1 << (number % 64);
-        groups
-    };
     let set = [
         member(&WEB),
         datapath_common::FloodTarget {
-            groups: group(65),
+            groups: crate::state::identity(65),
             ..member(&API)
         },
         member(&VM),

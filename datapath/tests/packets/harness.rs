@@ -14,9 +14,9 @@ use datapath::object::{self, OBJECT};
 use datapath_common::punt::{PuntKey, PuntRule};
 use datapath_common::{
     Address, Bucket, Connection, ConnectionKey, Count, DOMAIN_ALLOW, Domain, DropKey, FloodTarget, FragmentKey,
-    FragmentState, Hop, KERNEL_DECAP_L3, KERNEL_TRACE, LimitKey, MemberKey, Neighbour, NeighbourKey, PEER_RESOLVED,
-    Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOT_PROGRAMS, Segment, Settings, Station, StationKey, Trace, mapped,
-    program_array, slot,
+    FragmentState, GroupList, GroupsKey, Hop, IndexedRule, KERNEL_DECAP_L3, KERNEL_TRACE, LimitKey, MemberKey,
+    Neighbour, NeighbourKey, PEER_RESOLVED, Peer, Port, PrefixKey, PrefixPeer, Route, RouteKey, RuleKey, SLOT_PROGRAMS,
+    Segment, Settings, Station, StationKey, Trace, mapped, program_array, slot,
 };
 
 use crate::devices::Devices;
@@ -113,9 +113,10 @@ pub(crate) fn supports_decap_l3() -> bool {
 }
 
 /// Reduced sizes for maps that tests iterate often, since iteration time grows with a map's capacity.
-const SMALL: [(&str, u32); 21] = [
+const SMALL: [(&str, u32); 23] = [
     ("TRANSLATIONS", 4096),
     ("NAT_HALF_OPEN", 4096),
+    ("NAT_CROWDED", 4096),
     ("CHOICES", 4096),
     ("PORTS", 1024),
     ("STATIONS", 1024),
@@ -127,7 +128,8 @@ const SMALL: [(&str, u32); 21] = [
     ("HALF_OPEN", 4096),
     ("CROWDED", 4096),
     ("ESTABLISHED", 4096),
-    ("RULES", 4096),
+    ("GROUPS", 4096),
+    ("RULES", 65_536),
     ("HOPS", 4096),
     ("FLOODS", 4096),
     ("FLOWS", 4096),
@@ -183,6 +185,12 @@ impl Drop for Harness {
 }
 
 impl Harness {
+    pub(crate) fn clear_rules(&mut self) {
+        self.clear_map::<GroupsKey, GroupList>("GROUPS");
+        self.clear_map::<RuleKey, IndexedRule>("RULES");
+        self.clear_trie::<RouteKey, PrefixPeer>("RULE_PREFIXES");
+    }
+
     /// Empties all maps but counters, settings and programs.
     pub(crate) fn clear(&mut self) {
         self.clear_map::<u32, Port>("PORTS");
@@ -190,7 +198,7 @@ impl Harness {
         self.clear_map::<StationKey, Station>("STATIONS");
         self.clear_map::<NeighbourKey, Neighbour>("NEIGHBOURS");
         self.clear_map::<u32, Domain>("DOMAINS");
-        self.clear_map::<MemberKey, Rule>("RULES");
+        self.clear_rules();
         self.clear_map::<MemberKey, Hop>("HOPS");
         self.clear_map::<Address, u32>("VTEPS");
         self.clear_map::<ConnectionKey, Connection>("CONNECTIONS");
@@ -464,6 +472,7 @@ pub(crate) fn domain_without_rules(number: u32) -> Domain {
         ingress_rules: 0,
         chain_flow: 0,
         chain_packet: 0,
+        connections: 0,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Policy rules: matching, order and concurrent versions.
 
 use datapath_common::{
-    ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ANY, DOMAIN_ALLOW, Domain, ICMP_OF_FAMILY, MemberKey, PREFIX4, PREFIX6,
-    Reason, Rule, mapped, slot,
+    ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ANY, Bucket, DOMAIN_ALLOW, Domain, ICMP_OF_FAMILY, LIMIT_POLICY, LimitKey,
+    PREFIX4, PREFIX6, Reason, Rule, mapped, slot,
 };
 
 use crate::connections::key;
@@ -44,11 +44,7 @@ pub(crate) fn set_rules(harness: &mut Harness, egress: &[Rule], ingress: &[Rule]
 }
 
 fn set_rules_with_default(harness: &mut Harness, flags: u32, egress: &[Rule], ingress: &[Rule]) {
-    for (set, rules) in [(1, egress), (2, ingress)] {
-        for (index, rule) in (0..).zip(rules) {
-            harness.put("RULES", MemberKey { set, index }, *rule);
-        }
-    }
+    harness.rule_sets(&[egress, ingress]);
     let count = |rules: &[Rule]| u32::try_from(rules.len()).unwrap();
     let domain = Domain {
         flags,
@@ -61,7 +57,7 @@ fn set_rules_with_default(harness: &mut Harness, flags: u32, egress: &[Rule], in
     harness.domain(RED_DOMAIN, domain);
     harness.bump_generation(slot::domain(RED_DOMAIN));
     for (workload, group) in [(WEB, WEBS), (API, APIS), (DB, DBS)] {
-        harness.groups(RED, workload, &[group]);
+        harness.group(RED, workload, group);
     }
 }
 
@@ -314,4 +310,46 @@ fn incomplete_rule_set_denies_everything() {
     assert!(!is_forwarded(&harness, "its rules are gone", &udp4(&WEB, &DB)));
     assert!(harness.connection(tuple).is_some(), "the connection's entry stays");
     assert!(!is_forwarded(&harness, "another flow", &udp4(&WEB, &VM)));
+}
+
+#[test]
+fn long_evaluations_are_limited_per_domain() {
+    let Some(mut harness) = Harness::new() else { return };
+    // Rules with port ranges share one list, which is read to its end.
+    let range = Rule {
+        protocol: 6,
+        port_low: 1,
+        port_high: 2,
+        ..DENY
+    };
+    set_rules(&mut harness, &[vec![range; 4000], vec![ALLOW]].concat(), &[]);
+    assert!(is_forwarded(&harness, "within the limit", &udp4(&WEB, &DB)));
+    let empty = Bucket {
+        tokens: 0,
+        filled: u64::MAX,
+    };
+    harness.put(
+        "LIMITS",
+        LimitKey {
+            endpoint: RED_DOMAIN,
+            kind: LIMIT_POLICY,
+        },
+        empty,
+    );
+    let fate = harness.fate("from_endpoint", "above the limit", &udp4(&WEB, &VM), Context::default());
+    assert_eq!(fate, Fate::Dropped(Reason::RateLimit, RED_DOMAIN, WEB.endpoint));
+    // Rules for single ports are found by their port, whatever their number.
+    let ports = (1000..4000).map(|port| Rule {
+        protocol: 17,
+        port_low: port,
+        port_high: port,
+        ..DENY
+    });
+    set_rules(&mut harness, &Vec::from_iter(ports.chain([ALLOW])), &[ALLOW]);
+    assert!(is_forwarded(&harness, "another port", &udp4(&WEB, &VM)));
+    assert!(!is_forwarded(
+        &harness,
+        "a listed port",
+        &udp4_ports(&WEB, &VM, (9, 3999), b"")
+    ));
 }

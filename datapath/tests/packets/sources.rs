@@ -248,7 +248,7 @@ fn rules_match_the_owner_of_a_routed_source() {
         prefix_length: 0,
         address: [0; 16],
     };
-    harness.put("RULES", MemberKey { set: 1, index: 0 }, allow);
+    harness.rule_sets(&[&[allow]]);
     let domain = Domain {
         ingress: 1,
         ingress_rules: 1,
@@ -258,7 +258,7 @@ fn rules_match_the_owner_of_a_routed_source() {
     };
     harness.domain(RED_DOMAIN, domain);
     harness.bump_generation(slot::domain(RED_DOMAIN));
-    harness.groups(GREEN, STORE, &[7]);
+    harness.group(GREEN, STORE, 7);
     let four = from_b(&STORE, udp4);
     let shop = from_b(&SHOP, udp4);
     let denied = Fate::Dropped(Reason::Policy, RED_DOMAIN, WEB.endpoint);

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use aya::Pod;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, MapData, PerCpuHashMap};
+use datapath::RuleIndex;
 use datapath_common::connection::State;
 use datapath_common::{
     Address, Bucket, Connection, ConnectionKey, Count, Domain, Factors, FloodTarget, Flow, FlowKey, FragmentKey,
     FragmentState, Groups, HERE, LimitKey, MemberKey, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey,
-    ROUTE_CONNECTED, Route, RouteKey, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
+    ROUTE_CONNECTED, Route, RouteKey, Rule, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
 use crate::fixtures::{self, Workload};
@@ -296,14 +297,21 @@ impl Harness {
         self.bump_generation(slot::station(vni, owner.mac));
     }
 
-    /// Sets a workload's policy groups.
-    pub(crate) fn groups(&mut self, vni: u32, workload: Workload, groups: &[u16]) {
-        let mut bits = [0_u64; 4];
-        for group in groups {
-            bits[usize::from(group / 64)] |= 1 << (group % 64);
-        }
-        self.station_of(vni, workload, bits);
+    /// Puts a workload in one of [`GROUPS`].
+    pub(crate) fn group(&mut self, vni: u32, workload: Workload, group: u16) {
+        self.station_of(vni, workload, identity(group));
         self.bump_generation(slot::station(vni, workload.mac));
+    }
+
+    /// Writes rule sets with the IDs from 1 on, in place of all others.
+    pub(crate) fn rule_sets(&mut self, sets: &[&[Rule]]) {
+        self.clear_rules();
+        let groups = GROUPS.map(|group| (identity(group)[0], vec![group])).into();
+        for (set, rules) in (1..).zip(sets) {
+            RuleIndex::new(rules.to_vec())
+                .write(self.loaded(), set, &groups)
+                .expect("map update");
+        }
     }
 
     /// The match counts of audit rules, by set and index.
@@ -377,4 +385,12 @@ impl Harness {
         let mut map = Array::<&mut MapData, Settings>::try_from(map).expect("an array of settings");
         map.set(0, settings, 0).expect("map update");
     }
+}
+
+/// The policy groups that workloads can be in.
+const GROUPS: [u16; 4] = [0, 7, 65, 255];
+
+/// The identity of the workloads in a group.
+pub(crate) fn identity(group: u16) -> Groups {
+    [u64::from(group) + 1, 0, 0, 0]
 }

@@ -54,9 +54,8 @@ impl Host {
     }
 
     fn policy(&mut self, flags: u32, rules: &[Rule]) {
-        for (index, rule) in (0..).zip(rules) {
-            self.put("RULES", MemberKey { set: RULES, index }, *rule);
-        }
+        let index = datapath::RuleIndex::new(rules.to_vec());
+        index.write(&self.ebpf, RULES, &[].into()).expect("map update");
         let count = u32::try_from(rules.len()).expect("small count");
         let set = if rules.is_empty() { 0 } else { RULES };
         let domain = Domain {
@@ -68,6 +67,7 @@ impl Host {
             ingress_rules: count,
             chain_flow: 0,
             chain_packet: 0,
+            connections: 0,
         };
         self.put("DOMAINS", DOMAIN, domain);
         self.bump_generation(slot::domain(DOMAIN));

@@ -80,7 +80,12 @@ impl Backend for Node {
 
     async fn metrics(&self) -> Result<String, ApiError> {
         let (status, drops) = (self.status().await?, self.drops().await?);
+        let connections = self.reconcile.with_datapath(|it| it.connections_by_domain()).await?;
+        let domains = self.views.domains();
         let scrape = Scrape {
+            quotas: self
+                .views
+                .with_catalogue(|it| observe::usage::all_quotas(it, domains, &connections)),
             status,
             drops,
             peers: report::all_peers(&self.status),
@@ -135,6 +140,11 @@ impl Backend for Node {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
         gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
         function::status::add_step_status(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
+        if kind == Kind::Domain && self.objects.membership.upgrade().agreed >= 7 {
+            self.agent
+                .add_usage(domain, &self.objects.context.hosts(domain), &mut object.status)
+                .await;
+        }
         Ok(object)
     }
 

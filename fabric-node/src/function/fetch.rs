@@ -1,6 +1,6 @@
 //! Fetches missing packages from other nodes. Every node keeps all packages, because any workload may move to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay::function::Digest;
@@ -20,7 +20,26 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Nodes to ask in one attempt.
 const PEERS_PER_ATTEMPT: usize = 8;
 
+/// The longest pause between attempts for one package.
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Spaces the attempts for a package that no node has, so that it does not delay the others.
+struct Backoff {
+    since: Instant,
+    next: Instant,
+}
+
+impl Backoff {
+    fn new() -> Self {
+        Self {
+            since: Instant::now(),
+            next: Instant::now(),
+        }
+    }
+}
+
 pub(crate) async fn run(context: Context) {
+    let mut missing = BTreeMap::<Digest, Backoff>::new();
     let (mut present, mut reviewed) = (BTreeSet::new(), Instant::now());
     loop {
         let mut changes = context.membership.changes();
@@ -31,9 +50,14 @@ pub(crate) async fn run(context: Context) {
                 tracing::warn!(%error, "cannot delete unused packages");
             }
         }
+        missing.retain(|digest, _| wanted.contains(digest));
         for digest in &wanted - &present {
-            if context.packages.get(&digest).is_some() || fetch(&context, digest).await {
+            let Backoff { since, next } = missing.entry(digest).or_insert_with(Backoff::new);
+            if context.packages.get(&digest).is_some() || *next <= Instant::now() && fetch(&context, digest).await {
                 present.insert(digest);
+                missing.remove(&digest);
+            } else if *next <= Instant::now() {
+                *next = Instant::now() + (since.elapsed() / 8).min(RETRY_MAX);
             }
         }
         sleep(SCAN_PAUSE).await;

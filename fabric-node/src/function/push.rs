@@ -1,11 +1,13 @@
 //! Checks a package, sends it to the other nodes and writes its Function.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use datapath::Tester;
 use futures::{StreamExt as _, stream};
-use overlay::function::Config;
+use membership::id::Scope;
+use overlay::function::{Config, Digest};
 use overlay::object::FunctionSpec;
 use serde_json::json;
 
@@ -16,9 +18,11 @@ use crate::api::types::{Applied, Apply};
 use crate::objects::apply::apply;
 use crate::objects::store::ObjectStore;
 use crate::rpc::Client;
+use crate::{packages, wallclock};
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL: usize = 32;
+const PACKAGES_MAX: usize = 512;
 
 pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Result<Applied, ApiError> {
     author.check(&push.domain, true)?;
@@ -47,6 +51,7 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
             .map(|detail| refused(&detail.message))
             .unwrap_or(error)
     })?;
+    check_share(store, &push.domain, spec.digest).await?;
     let verify = move || Tester::load(&object, &spec.manifest, &Config::blank(&spec.manifest)).map(drop);
     tokio::task::spawn_blocking(verify)
         .await
@@ -77,6 +82,21 @@ pub(crate) async fn push(store: &ObjectStore, author: &Author, push: Push) -> Re
     )
     .await
     .map(|(applied, _)| applied)
+}
+
+/// Every node keeps each pushed package for [`packages::RETENTION`], so a domain may push only so many in that time.
+async fn check_share(store: &ObjectStore, domain: &str, digest: Digest) -> Result<(), ApiError> {
+    let scope = Scope::Domain(domain.parse().map_err(refused)?);
+    let history = store.membership.history(&scope).await.map_err(refused)?;
+    let since = wallclock::since_epoch().saturating_sub(packages::RETENTION).as_millis() as u64;
+    let recent = history.iter().map(|it| it.value()).filter(|it| it.stamp.millis > since);
+    let pushed: BTreeSet<_> = recent.filter_map(packages::digest).collect();
+    if pushed.len() >= PACKAGES_MAX && !pushed.contains(&digest) {
+        return Err(refused(format!(
+            "domain {domain} has pushed {PACKAGES_MAX} packages in the last 30 days"
+        )));
+    }
+    Ok(())
 }
 
 fn refused(cause: impl std::fmt::Display) -> ApiError {

@@ -9,6 +9,8 @@ use etherparse::{Ethernet2Header, IpNumber, IpSlice};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::shares::{Share, Shares};
+
 /// Maximum number of buffered packets per endpoint.
 const PER_ENDPOINT: usize = 8192;
 const TOTAL: usize = 4 * PER_ENDPOINT;
@@ -17,13 +19,15 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The sending half of the buffer, which accepts punted packets.
 pub(crate) struct Hold {
-    queue: mpsc::Sender<Punted>,
+    queue: mpsc::Sender<(Punted, Share<u32>)>,
+    /// Divides the queue among the domains.
+    shares: Shares<u32>,
     sender: Arc<ServiceSender>,
 }
 
 /// The receiving half of the buffer, which stores packets by endpoint until they are replayed.
 pub(crate) struct Held {
-    queue: mpsc::Receiver<Punted>,
+    queue: mpsc::Receiver<(Punted, Share<u32>)>,
     sender: Arc<ServiceSender>,
     waiting: std::collections::BTreeMap<u32, (Instant, Vec<Punted>)>,
 }
@@ -33,6 +37,7 @@ pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
     (
         Hold {
             queue: hold,
+            shares: Shares::new(TOTAL),
             sender: sender.clone(),
         },
         Held {
@@ -45,8 +50,9 @@ pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
 
 impl Hold {
     pub(crate) fn push(&self, packet: Punted) {
-        if let Err(refused) = self.queue.try_send(packet) {
-            count_drop(&self.sender, &refused.into_inner());
+        match (self.shares.try_acquire(&packet.domain), self.queue.try_reserve()) {
+            (Some(share), Ok(slot)) => slot.send((packet, share)),
+            _ => count_drop(&self.sender, &packet),
         }
     }
 }
@@ -55,7 +61,7 @@ impl Held {
     /// Waits for a packet. Cancel-safe.
     pub(super) async fn receive(&mut self) {
         match self.queue.recv().await {
-            Some(packet) => self.keep(packet),
+            Some((packet, _)) => self.keep(packet),
             None => std::future::pending().await,
         }
     }
@@ -72,7 +78,7 @@ impl Held {
     }
 
     fn collect(&mut self) {
-        while let Ok(packet) = self.queue.try_recv() {
+        while let Ok((packet, _)) = self.queue.try_recv() {
             self.keep(packet);
         }
     }

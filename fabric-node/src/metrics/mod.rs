@@ -27,7 +27,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::api::types::edge::Report;
-use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, Status};
+use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, QuotaUsage, Status};
 
 /// Metrics of the reconciler and the flow log since startup. Clones share their counters.
 #[derive(Debug, Clone)]
@@ -98,6 +98,7 @@ pub(crate) struct Scrape {
     pub(crate) peers: Vec<Peer>,
     /// The number of objects and of facts in each scope.
     pub(crate) records: BTreeMap<Scope, (usize, usize)>,
+    pub(crate) quotas: BTreeMap<DomainName, Vec<QuotaUsage>>,
     pub(crate) gateways: Vec<Report>,
     pub(crate) steps: Vec<datapath::StepReport>,
     pub(crate) edges: BTreeMap<DomainName, Arc<Edge>>,
@@ -266,6 +267,24 @@ impl Scrape {
         page.gauges("domain_programmed", help, programmed)
     }
 
+    fn quotas(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
+        let all = self.quotas.iter().flat_map(|(domain, all)| {
+            all.iter()
+                .map(move |it| ([("domain", domain.as_str()), ("resource", &*it.resource)], it))
+        });
+        let used = all.clone().map(|(labels, it)| (labels, it.used as f64));
+        page.gauges(
+            "domain_quota_used",
+            "Use of a domain's quota; of connections, on this node",
+            used,
+        )?;
+        page.gauges(
+            "domain_quota_limit",
+            "A domain's quota",
+            all.map(|(labels, it)| (labels, it.limit.into())),
+        )
+    }
+
     fn edge(&self, page: &mut MetricWriter<'_>) -> fmt::Result {
         let gateways = self
             .gateways
@@ -315,6 +334,7 @@ impl Collector for Scrape {
         let mut page = MetricWriter(encoder);
         self.node(&mut page)?;
         self.domains(&mut page)?;
+        self.quotas(&mut page)?;
         self.traffic(&mut page)?;
         self.edge(&mut page)?;
         chains::write(&self.steps, &mut page)?;
@@ -407,6 +427,11 @@ mod tests {
             status: read(include_str!("../../tests/golden/status.json")),
             drops: read(include_str!("../../tests/golden/drops.json")),
             peers: read(include_str!("../../tests/golden/peers.json")),
+            quotas: [(
+                "red".parse().expect("a label"),
+                vec![read(r#"{"resource": "rules", "used": 3, "limit": 9}"#)],
+            )]
+            .into(),
             records: [
                 (Scope::System, (0, 2)),
                 (Scope::Domain("red".parse().expect("a label")), (5, 3)),

@@ -158,8 +158,7 @@ pub(crate) async fn resolve(
     only_if: Option<Precondition>,
 ) -> Result<Resolved, ApiError> {
     let (scope, key) = (Scope::Domain(domain.clone()), kind.key(name));
-    let _domain = store.writes.domain(domain).read_owned().await;
-    let _guard = store.writes.lock().await;
+    let _guard = store.writes.lock_domain(author, domain).await;
     let held = store.membership.read(|replica| replica.intent(&scope, &key).cloned());
     let held = held.ok_or_else(|| {
         let what = title(kind, domain, name);

@@ -33,8 +33,7 @@ pub(crate) async fn delete(
     only_if: Option<Precondition>,
 ) -> Result<(Deleted, Vec<Key>), ApiError> {
     replicas::check(&store.views, ask.replicas)?;
-    let _domain = store.writes.domain(domain).read_owned().await;
-    let guard = store.writes.lock().await;
+    let guard = store.writes.lock_domain(author, domain).await;
     let gone = store
         .views
         .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))

@@ -13,3 +13,14 @@ pub(crate) mod replicas;
 pub(crate) mod rollback;
 pub(crate) mod store;
 pub(crate) mod version;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Lets the runtime move its other tasks to another thread.
+fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
+}

@@ -1,9 +1,9 @@
 //! Checks that a user with the editor role may make a change. This runs before admission, whose errors may reveal other
 //! domains.
 
-use membership::id::Label;
+use membership::id::{Label, Scope};
 use membership::record::{Intent, Key};
-use overlay::admission::privilege::needs_admin;
+use overlay::admission::privilege::{needs_admin, protecting_chain};
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::object::{Kind, Spec};
 
@@ -23,7 +23,13 @@ pub(super) fn check<'a>(
     for (domain, kind, name, new) in changes {
         author.check(domain.as_str(), true)?;
         let contents = catalogue.domain(domain).unwrap_or(&empty);
-        if let Some(what) = needs_admin(contents, contents.get(kind, name).as_ref(), new) {
+        let old = contents.get(kind, name);
+        let what = match protecting_chain(contents, kind, name) {
+            Some(chain) if old.as_ref() != new => Some(format!("what the protected Chain {chain} uses")),
+            _ if has_protected_conflict(store, domain, kind, name) => Some("protected objects".to_owned()),
+            _ => needs_admin(contents, old.as_ref(), new).map(str::to_owned),
+        };
+        if let Some(what) = what {
             let message = format!(
                 "{}: only an admin may change {what}; nothing was changed",
                 title(kind, domain, name)
@@ -32,6 +38,20 @@ pub(super) fn check<'a>(
         }
     }
     Ok(())
+}
+
+/// Whether an object has concurrent versions of which one is protected. Any write would replace that version.
+fn has_protected_conflict(store: &ObjectStore, domain: &Label, kind: Kind, name: &Label) -> bool {
+    store.membership.read(|replica| {
+        let versions = replica.intent(&Scope::Domain(domain.clone()), &kind.key(name));
+        versions.is_some_and(|it| it.all().count() > 1 && it.all().any(is_protected))
+    })
+}
+
+/// Whether a stored version is a protected policy or chain.
+pub(super) fn is_protected(version: &Intent) -> bool {
+    let spec = Kind::of_key(&version.key).zip(version.body.as_ref());
+    spec.is_some_and(|((kind, _), body)| Spec::decode(kind, body).is_ok_and(|it| it.is_protected()))
 }
 
 /// Checks the rewrite of a stored version. One that cannot be decoded is left for admission to refuse.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use membership::id::{Label, NodeId, Scope};
-use membership::record::{Fact, Key};
+use membership::record::Fact;
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
 use overlay::compile::networks;
@@ -15,7 +15,7 @@ use overlay::view::View;
 use tokio::time::Instant;
 
 use super::store::ObjectStore;
-use super::version;
+use super::{blocking, version};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
 use crate::display::{domain_not_found, object_not_found, peer_state, rfc3339};
@@ -127,7 +127,7 @@ impl<'a> Reader<'a> {
     }
 
     fn domain(&self, name: &Label) -> Option<View> {
-        self.store.views.read(name).view
+        blocking(|| self.store.views.read(name).view)
     }
 
     fn objects(&self, domain: &Label, view: &View, kind: Kind, only: Option<&Label>) -> Vec<Object> {
@@ -136,20 +136,21 @@ impl<'a> Reader<'a> {
             Kind::Network => networks(view),
             _ => BTreeMap::new(),
         };
-        self.store.membership.read(|replica| {
-            let object = |(key, versions): (&Key, &Siblings)| {
-                let (found, name) = Kind::of_key(key)?;
-                if found != kind || only.is_some_and(|only| *only != name) {
-                    return None;
-                }
-                let mut object = self.object(view, (kind, &name), versions, segments.get(&name))?;
-                if kind == Kind::Network && only.is_some() {
-                    object.status.full_subnets = view.full_subnets(&name).iter().map(ToString::to_string).collect();
-                }
-                Some(object)
-            };
-            replica.intents(&scope).filter_map(object).collect()
-        })
+        let records: Vec<(Label, Siblings)> = self.store.membership.read(|replica| {
+            let named = replica
+                .intents_of(&scope, kind.as_str())
+                .filter_map(|(key, it)| Some((Kind::of_key(key)?.1, it)));
+            let wanted = named.filter(|(name, _)| only.is_none_or(|only| only == name));
+            wanted.map(|(name, versions)| (name, versions.clone())).collect()
+        });
+        let object = |(name, versions): (Label, Siblings)| {
+            let mut object = self.object(view, (kind, &name), &versions, segments.get(&name))?;
+            if kind == Kind::Network && only.is_some() {
+                object.status.full_subnets = view.full_subnets(&name).iter().map(ToString::to_string).collect();
+            }
+            Some(object)
+        };
+        blocking(|| records.into_iter().filter_map(object).collect())
     }
 
     /// Builds the API form of an object, or `None` if it is deleted. `segment` is set only for a Network.

@@ -7,13 +7,14 @@ use membership::record::{BATCH_RECORDS_MAX, Intent, Key};
 use membership::replica::Siblings;
 use membership::service::{ExpectedVersions, IntentWrite, WriteError};
 use overlay::admission::admit;
+use overlay::admission::privilege::protected_objects;
 use overlay::catalogue::Catalogue;
 use overlay::object::{Kind, Object, Spec};
 use overlay::view::View;
 
 use super::history::{self, Change, Changes, display_name, scope};
 use super::store::ObjectStore;
-use super::{privilege, version};
+use super::{blocking, privilege, version};
 use crate::api::backend::Author;
 use crate::api::types::changes::{RolledBack, RolledBackObject, Written};
 use crate::api::types::error::{ApiError, Code, Detail};
@@ -28,10 +29,12 @@ pub(crate) async fn rollback(
     to: &Moment,
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
-    let _domain = store.writes.domain(domain).read_owned().await;
-    let _guard = store.writes.lock().await;
+    let _guard = store.writes.lock_domain(author, domain).await;
     let mut changes = history::changes(&store.views, domain, to).await?;
     skip_containers(&mut changes.changes);
+    if let Author::Restricted(..) = author {
+        skip_protected(store, domain, &mut changes.changes);
+    }
     for change in &changes.changes {
         privilege::check_record(
             store,
@@ -42,10 +45,10 @@ pub(crate) async fn rollback(
         )?;
     }
     let mut obstacles = unknown_versions(domain, &changes);
-    let (view, names) = (store.views.read(domain).view, store.views.node_names());
+    let (view, names) = (blocking(|| store.views.read(domain).view), store.views.node_names());
     obstacles.extend(attached_endpoints(view.as_ref(), &names, domain, &changes));
     if obstacles.is_empty() {
-        obstacles = admission_errors(store.views.with_catalogue(Catalogue::clone), domain, &changes);
+        obstacles = blocking(|| admission_errors(store.views.with_catalogue(Catalogue::clone), domain, &changes));
     }
     check_feasible(domain, &changes, obstacles)?;
     let done = RolledBack {
@@ -80,6 +83,21 @@ fn skip_containers(changes: &mut Vec<Change>) {
             None => change.then.as_ref().and_then(|then| network(then.value())).is_none(),
         },
     );
+}
+
+/// An editor's rollback leaves what is or was protected as it is.
+fn skip_protected(store: &ObjectStore, domain: &Label, changes: &mut Vec<Change>) {
+    let protected = store
+        .views
+        .with_catalogue(|it| it.domain(domain).map(protected_objects))
+        .unwrap_or_default();
+    changes.retain(|change| {
+        Kind::of_key(&change.key).is_none_or(|object| !protected.contains(&object))
+            && change
+                .then
+                .as_ref()
+                .is_none_or(|it| !privilege::is_protected(it.value()))
+    });
 }
 
 async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<Change>) -> Result<(), ApiError> {

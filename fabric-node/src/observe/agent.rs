@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use datapath::{Capture, Captured, LiveTrace, Observed, Observer, PortId};
+use datapath::{Capture, Captured, LiveTrace, Observed, Observer, PortId, SocketFilter};
 use membership::id::Label;
 use overlay::model::trace::Tuple;
 use serde::{Deserialize, Serialize};
@@ -19,11 +20,13 @@ use crate::api::types::error::ApiError;
 use crate::function;
 use crate::reconcile::gateways;
 use crate::rpc;
+use crate::shares::Semaphores;
 use crate::status::report;
 use crate::status::sources::StatusSources;
 
 /// A session ends if it is not polled within this time.
 const LEASE: Duration = Duration::from_secs(60);
+/// Above this total, only a domain without a session may start one.
 const SESSIONS_MAX: usize = 16;
 const DOMAIN_SESSIONS_MAX: usize = 4;
 /// Limit on captured bytes per poll. It leaves room for one more frame in the RPC's response.
@@ -44,6 +47,10 @@ pub(super) enum Call {
     /// Returns `Vec<(Label, String)>`: the domain's chains whose steps have problems on this host, with a message for
     /// each.
     ChainProblems(Label),
+    /// Returns the domain's `HostUsage`. It needs cluster version 7, as do the following calls.
+    Usage(Label),
+    /// Like `Flows`, but each record comes with its `Option<DecidingStep>`.
+    FlowsWithSteps(Label, Filter),
 }
 
 /// Captured frames, and how many were missed.
@@ -52,7 +59,16 @@ pub(super) type Frames = (Vec<Captured>, u32);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Subject {
     Trace(BTreeSet<Tuple>),
-    Capture { endpoint: Label, snap_length: u32 },
+    Capture {
+        endpoint: Label,
+        snap_length: u32,
+    },
+    /// Needs cluster version 7.
+    FilteredCapture {
+        endpoint: Label,
+        snap_length: u32,
+        filter: SocketFilter,
+    },
 }
 
 #[derive(Debug)]
@@ -78,6 +94,8 @@ pub(crate) struct Agent {
     sessions: Mutex<Sessions>,
     /// A scan copies whole maps, so only one runs at a time.
     scanning: Arc<Mutex<()>>,
+    /// Lets only one scan of each domain wait for `scanning`.
+    scan_queues: Semaphores<Label>,
 }
 
 impl Agent {
@@ -87,6 +105,7 @@ impl Agent {
             maps: maps.into(),
             sessions: Mutex::default(),
             scanning: Arc::default(),
+            scan_queues: Semaphores::new(1),
         }
     }
 
@@ -108,6 +127,11 @@ impl Agent {
                 gateways::reports(&self.node.reconcile.directory),
             )),
             Call::Flows(domain, filter) => self.flows(&domain, filter).await.and_then(encode),
+            Call::FlowsWithSteps(domain, filter) => self
+                .flows(&domain, filter)
+                .await
+                .and_then(|(records, more)| encode((Vec::from_iter(records.iter().map(|it| (it, &it.step))), more))),
+            Call::Usage(domain) => self.host_usage(&domain).await.and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,
             Call::ChainProblems(domain) => {
@@ -130,6 +154,7 @@ impl Agent {
         let Some(id) = self.local_id(domain) else {
             return Ok(Default::default());
         };
+        let _turn = self.scan_queues.of(domain).acquire_owned().await;
         let (maps, guard) = (self.maps.clone(), self.scanning.clone().lock_owned().await);
         let scan = blocking(move || {
             let all = if filter.dropped {
@@ -146,9 +171,8 @@ impl Agent {
 
     async fn start(&self, id: u64, domain: Label, subject: Subject) -> Result<(), ApiError> {
         let mut sessions = self.sessions.lock().await;
-        if sessions.len() >= SESSIONS_MAX
-            || sessions.values().filter(|it| it.domain == domain).count() >= DOMAIN_SESSIONS_MAX
-        {
+        let own = sessions.values().filter(|it| it.domain == domain).count();
+        if own >= DOMAIN_SESSIONS_MAX || own > 0 && sessions.len() >= SESSIONS_MAX {
             return Err(ApiError::refused("too many live traces and captures are running"));
         }
         let probe = match subject {
@@ -162,15 +186,15 @@ impl Agent {
                 )
             }
             Subject::Capture { endpoint, snap_length } => {
-                let port = self
-                    .port(&domain, &endpoint)
-                    .ok_or_else(|| ApiError::refused(format!("{endpoint} has no interface")))?;
-                SessionKind::Capture(
-                    Capture::open(port.ifindex, snap_length).map_err(internal)?,
-                    endpoint,
-                    port,
-                )
+                self.capture(&domain, endpoint, |ifindex| Capture::open(ifindex, snap_length))?
             }
+            Subject::FilteredCapture {
+                endpoint,
+                snap_length,
+                filter,
+            } => self.capture(&domain, endpoint, |ifindex| {
+                Capture::with_filter(ifindex, snap_length, filter)
+            })?,
         };
         sessions.insert(
             id,
@@ -181,6 +205,22 @@ impl Agent {
             },
         );
         self.update_flags(&sessions).await
+    }
+
+    fn capture(
+        &self,
+        domain: &Label,
+        endpoint: Label,
+        open: impl FnOnce(u32) -> io::Result<Capture>,
+    ) -> Result<SessionKind, ApiError> {
+        let port = self
+            .port(domain, &endpoint)
+            .ok_or_else(|| ApiError::refused(format!("{endpoint} has no interface")))?;
+        let capture = open(port.ifindex).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput => ApiError::refused("the kernel refuses the filter"),
+            _ => internal(error),
+        })?;
+        Ok(SessionKind::Capture(capture, endpoint, port))
     }
 
     async fn poll(&self, id: u64) -> Result<Bytes, ApiError> {
@@ -232,6 +272,7 @@ impl Agent {
             let ids = directory.ids.get(domain).filter(|it| it.domain == seen.domain)?;
             Some(Record {
                 rules: ids.decisions(&seen).filter(|it| !it.allows).collect(),
+                step: ids.step(&seen),
                 seen,
             })
         };

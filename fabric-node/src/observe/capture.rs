@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use datapath::SocketFilter;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use membership::id::{Label, NodeId};
@@ -55,6 +56,16 @@ pub(crate) async fn start(
     )?;
     let packets_left = bounded("the count", request.count.unwrap_or(1_000_000_000), 1..=1_000_000_000)?;
     let snap_length = bounded("the snapshot length", request.snaplen.unwrap_or(262_144), 14..=262_144)?;
+    let filter = request
+        .filter
+        .map(|it| it.parse::<SocketFilter>())
+        .transpose()
+        .map_err(ApiError::bad_request)?;
+    if filter.is_some() && agent.node.views.membership.upgrade().agreed < 7 {
+        return Err(ApiError::refused(
+            "a capture filter needs cluster version 7: see `fabricctl cluster upgrade`",
+        ));
+    }
     let endpoint = request
         .endpoint
         .parse::<Label>()
@@ -81,11 +92,16 @@ pub(crate) async fn start(
     })
     .map_err(internal)?;
     let (header, session) = (std::mem::take(file.get_mut()), SessionGuard::new(agent, [host].into()));
+    let subject = match filter {
+        Some(filter) => Subject::FilteredCapture {
+            endpoint,
+            snap_length,
+            filter,
+        },
+        None => Subject::Capture { endpoint, snap_length },
+    };
     let started = agent
-        .call::<()>(
-            host,
-            &Call::Start(session.id, domain.clone(), Subject::Capture { endpoint, snap_length }),
-        )
+        .call::<()>(host, &Call::Start(session.id, domain.clone(), subject))
         .await;
     started
         .unwrap_or_else(|| Err(no_response(agent, host)))

@@ -142,6 +142,7 @@ impl FlowLog {
                     event,
                     Record {
                         rules: ids.decisions(&seen).collect(),
+                        step: ids.step(&seen),
                         seen,
                     },
                 ));

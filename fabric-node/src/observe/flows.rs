@@ -12,7 +12,7 @@ use super::agent::{Agent, Call};
 use super::record::{self, Filter, RECORDS_MAX, Record};
 use super::{blocking, bounded, tracer};
 use crate::api::types::error::ApiError;
-use crate::api::types::observe::{Flows, FlowsQuery};
+use crate::api::types::observe::{Coverage, Flows, FlowsQuery};
 use crate::display::node_names;
 
 pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
@@ -54,9 +54,7 @@ pub(super) async fn collect(
     filter: Filter,
     result: &mut Flows,
 ) -> Vec<(Record, Vec<String>)> {
-    let answers = agent
-        .call_all::<(Vec<Record>, bool)>(hosts, &Call::Flows(domain.clone(), filter), &mut result.coverage)
-        .await;
+    let answers = ask_hosts(agent, domain, hosts, filter, &mut result.coverage).await;
     let (mut merged, names) = (BTreeMap::new(), agent.node.views.node_names());
     for (host, (records, more)) in answers {
         result.more |= more;
@@ -68,6 +66,7 @@ pub(super) async fn collect(
             // After a migration, the former host keeps an outdated entry.
             if seen.time > first.seen.time {
                 (first.seen.time, first.seen.outcome, first.rules) = (seen.time, seen.outcome, record.rules);
+                first.step = record.step;
             }
             let all = &mut first.seen;
             all.counts = [0, 1].map(|side| all.counts[side].max(seen.counts[side]));
@@ -80,6 +79,30 @@ pub(super) async fn collect(
     let mut all = Vec::from_iter(merged.into_values());
     all.sort_by_key(|(it, _)| Reverse(it.seen.time));
     all
+}
+
+/// Each host's records, and whether it has more.
+async fn ask_hosts(
+    agent: &Agent,
+    domain: &Label,
+    hosts: &BTreeSet<NodeId>,
+    filter: Filter,
+    coverage: &mut Coverage,
+) -> BTreeMap<NodeId, (Vec<Record>, bool)> {
+    if agent.node.membership.upgrade().agreed < 7 {
+        return agent
+            .call_all(hosts, &Call::Flows(domain.clone(), filter), coverage)
+            .await;
+    }
+    let call = Call::FlowsWithSteps(domain.clone(), filter);
+    let answers = agent
+        .call_all::<(Vec<_>, bool)>(hosts, &call, coverage)
+        .await
+        .into_iter();
+    let join = |(record, step): (Record, _)| Record { step, ..record };
+    answers
+        .map(|(host, (records, more))| (host, (records.into_iter().map(join).collect(), more)))
+        .collect()
 }
 
 fn filter(tracer: &Tracer, query: &FlowsQuery) -> Result<Filter, ApiError> {

@@ -154,7 +154,7 @@ impl PathBuilder<'_> {
 
     /// Adds translations and rules to the path. Flow cache hits evaluate no rules, so the allowing rules are taken from
     /// the computed path.
-    fn explain(&mut self, host: NodeId, Record { seen, rules }: &Record) {
+    fn explain(&mut self, host: NodeId, Record { seen, rules, .. }: &Record) {
         let path = &mut self.path;
         if path.tuple.destination != seen.tuple.destination {
             let balancer = self

@@ -10,6 +10,7 @@ mod live;
 mod record;
 mod remote;
 pub(crate) mod trace;
+pub(crate) mod usage;
 pub(crate) mod what_if;
 
 use std::fmt::Display;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::types::Direction;
 use crate::api::types::error::ApiError;
-use crate::api::types::observe::{DecidingRule, Flow, FlowEnd, Traffic};
+use crate::api::types::observe::{DecidingRule, DecidingStep, Flow, FlowEnd, Traffic};
 use crate::display::rfc3339;
 
 /// The number of records that fit in one RPC response.
@@ -37,6 +37,9 @@ pub(super) type Names = HashMap<IpAddr, Label>;
 pub(super) struct Record {
     pub(super) seen: Observed,
     pub(super) rules: Vec<Decision>,
+    /// Earlier releases do not expect it, so it is sent beside the record.
+    #[serde(skip)]
+    pub(super) step: Option<DecidingStep>,
 }
 
 /// Addresses and ports match before and after translation.
@@ -105,7 +108,7 @@ impl Record {
     }
 
     pub(super) fn into_flow(self, domain: &Label, names: &Names, hosts: Vec<String>) -> Flow {
-        let Self { seen, rules } = self;
+        let Self { seen, rules, step } = self;
         let [sent, received] = seen
             .counts
             .map(|it| it.map(|(packets, bytes)| Traffic { packets, bytes }));
@@ -133,6 +136,7 @@ impl Record {
             sent,
             received,
             rules: rules.into_iter().map(Into::into).collect(),
+            step,
         }
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct AppliedState {
     pub(crate) domains: BTreeMap<DomainName, AppliedDomain>,
     /// The error of each domain whose last pass failed.
     pub(crate) failures: BTreeMap<DomainName, String>,
+    /// The failures of domains that exceed their share of a table. Unlike other failures, their users may see them.
+    pub(crate) excess: BTreeMap<DomainName, String>,
     /// The error from publishing this host's VTEP.
     pub(crate) vtep_error: Option<String>,
     /// The error from the cutover of a hitless upgrade. The previous build's tables stay active meanwhile.

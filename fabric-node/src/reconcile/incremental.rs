@@ -1,6 +1,6 @@
 //! Chooses between full and incremental compilation of a domain.
 //!
-//! A domain is compiled in full when something other than endpoints or rules changed, and after a datapath error.
+//! A domain is compiled in full when something other than endpoints or policies changed, and after a datapath error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,8 +65,8 @@ pub(crate) enum CompileScope {
     Absent,
     /// Only this part, incrementally.
     Partial(Box<Part>),
-    /// The whole domain. Without holdings, those of the last pass are still valid.
-    Full(Box<(View, Option<Holdings>)>),
+    /// The whole domain.
+    Full(Box<(View, Holdings)>),
 }
 
 /// The desired state of a domain on this host.
@@ -119,7 +119,7 @@ impl IncrementalCompiler {
             }
             look = view_reader.snapshot(domain, None);
         }
-        let previous = self.0.remove(domain).map(|it| it.compiler.into_holdings());
+        self.0.remove(domain);
         let Snapshot {
             inputs: ground,
             root,
@@ -132,7 +132,6 @@ impl IncrementalCompiler {
         let order = match what {
             CompileScope::Full(whole) => {
                 let (view, holdings) = *whole;
-                let holdings = holdings.or(previous).unwrap_or_default();
                 let (followed, forwarding) = work.time_compile(|| IncrementalState::start(&view, here, holdings));
                 let entry = CompiledDomain {
                     inputs: ground,

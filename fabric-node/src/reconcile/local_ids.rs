@@ -9,15 +9,20 @@ use overlay::name::{DomainName, PolicyName};
 
 use super::directory::Directory;
 use super::incremental::Update;
+use crate::api::types::observe::DecidingStep;
 
 /// A drop sample may refer to a rule set that has been replaced.
 const SETS_KEPT: usize = 32;
+/// Fewer sets are kept if they have more rules than this together.
+const RULES_KEPT: usize = 65_536;
 const DIRECTIONS: [Direction; 2] = [Direction::Egress, Direction::Ingress];
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalIds {
     pub(crate) domain: u32,
     sets: [BTreeMap<u32, Vec<(PolicyName, u16)>>; 2],
+    /// The steps of all chains, by ID.
+    steps: BTreeMap<u32, DecidingStep>,
 }
 
 impl LocalIds {
@@ -32,13 +37,47 @@ impl LocalIds {
         all.retain(|name, it| (it.domain == id) == (name == domain));
         let own = all.entry(domain.clone()).or_default();
         own.domain = id;
+        let steps = forwarding.chains.iter().flat_map(|(chain, steps)| {
+            steps.iter().enumerate().map(move |(index, step)| {
+                (
+                    step.id,
+                    DecidingStep {
+                        chain: chain.to_string(),
+                        index,
+                        name: step.name.clone(),
+                        blocked_name: None,
+                    },
+                )
+            })
+        });
+        own.steps = steps.collect();
         for ((known, set), direction) in own.sets.iter_mut().zip(sets).zip(DIRECTIONS) {
-            if known.len() > SETS_KEPT {
+            if matches!(
+                order,
+                Update::Change(Change {
+                    previous_rules: None,
+                    ..
+                })
+            ) && known.contains_key(&set)
+            {
+                continue;
+            }
+            while known.len() > SETS_KEPT || known.len() > 1 && known.values().map(Vec::len).sum::<usize>() > RULES_KEPT
+            {
                 known.pop_first();
             }
             let rules = forwarding.rules.iter().filter(|it| it.direction == direction);
             known.insert(set, rules.map(|it| (it.policy.clone(), it.number)).collect());
         }
+    }
+
+    /// The step that dropped a sample's packets, unless it has been removed since.
+    pub(crate) fn step(&self, seen: &Observed) -> Option<DecidingStep> {
+        let dropped = seen.step.as_ref()?;
+        Some(DecidingStep {
+            blocked_name: dropped.blocked_name.clone(),
+            ..self.steps.get(&dropped.id)?.clone()
+        })
     }
 
     /// The policy verdicts in a sample. Omits those whose rule set is not known any more.

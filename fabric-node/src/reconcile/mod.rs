@@ -312,6 +312,16 @@ impl Reconciler {
             self.compiler.reset(domain);
             (wanted, done) = self.try_pass(domain, under_way).await?;
         }
+        self.applied.send_if_modified(|applied| {
+            match &done {
+                Err(ApplyError::Datapath(full @ datapath::Error::Full { .. })) => {
+                    applied.excess.insert(domain.clone(), full.to_string())
+                }
+                _ => applied.excess.remove(domain),
+            };
+            // Watchers are notified of the pass's result anyway.
+            false
+        });
         let ports = match done {
             Ok(ports) => ports,
             Err(stopped) => {

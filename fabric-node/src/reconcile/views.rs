@@ -150,18 +150,29 @@ impl ViewReader {
         }
     }
 
-    /// Builds the current view of a domain.
+    /// Builds the current view of a domain. It decodes a copy of the records, so that a large domain does not keep the
+    /// replica locked.
     pub(crate) fn read(&self, domain: &DomainName) -> DomainSnapshot {
-        let (names, cluster) = (self.node_names(), self.membership.cluster());
-        self.membership.read(|replica| {
+        let (names, cluster, scope) = (
+            self.node_names(),
+            self.membership.cluster(),
+            Scope::Domain(domain.clone()),
+        );
+        let (shared, objects, facts, root) = self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            let shared = self.cached_cluster(replica, names, cluster.anchors.version, &verify);
-            let view = View::from_replica(replica, domain, &shared, &verify);
-            DomainSnapshot {
-                view,
-                root: replica.root(&Scope::Domain(domain.clone())),
-            }
-        })
+            (
+                self.cached_cluster(replica, names, cluster.anchors.version, &verify),
+                Vec::from_iter(replica.intents(&scope).map(|(_, it)| it.clone())),
+                Vec::from_iter(replica.facts(&scope).cloned()),
+                replica.root(&scope),
+            )
+        });
+        let verify = |claim: &Claim| {
+            self.membership
+                .read(|replica| self.verify_claim(claim, &cluster.anchors, cluster.id, replica))
+        };
+        let view = View::of(domain, objects.iter().flat_map(|it| it.all()), &facts, &shared, &verify);
+        DomainSnapshot { view, root }
     }
 
     /// The view that a domain would have after these writes; nothing if it does not exist yet.
@@ -204,14 +215,9 @@ impl ViewReader {
                     .compiler
                     .affected_part(touched, &records, &ground.cluster, &verify)
             });
-            let only_policies =
-                touched.is_some_and(|keys| keys.iter().all(|it| &*it.kind == Kind::SecurityPolicy.as_str()));
             let whole = || {
                 let view = View::from_replica(replica, domain, &ground.cluster, &verify)?;
-                Some(CompileScope::Full(Box::new((
-                    view,
-                    (!only_policies).then(|| Holdings::of(&records)),
-                ))))
+                Some(CompileScope::Full(Box::new((view, Holdings::of(&records)))))
             };
             let what = match part {
                 Some(part) => CompileScope::Partial(Box::new(part)),
@@ -300,13 +306,14 @@ impl ViewReader {
     pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
         let cluster = self.membership.cluster();
         let node_addresses = self.cluster().addresses.clone();
-        let exclusive_sources = self.membership.upgrade().agreed < overlay::view::workload::SINCE;
+        let cluster_version = self.membership.upgrade().agreed;
         let mut guard = self.catalogue_cache.lock().unwrap_or_else(PoisonError::into_inner);
         self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             guard.refresh(replica, cluster.anchors.version, &verify);
         });
-        guard.catalogue.exclusive_sources = exclusive_sources;
+        guard.catalogue.exclusive_sources = cluster_version < overlay::view::workload::SINCE;
+        guard.catalogue.small_policies = cluster_version < 7;
         guard.catalogue.node_addresses = node_addresses;
         look(&guard.catalogue)
     }

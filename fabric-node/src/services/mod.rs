@@ -1,5 +1,5 @@
-//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses, and
-//! a migrated guest's first frame.
+//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses,
+//! rejected packets, and a migrated guest's first frame.
 
 mod dhcp4;
 mod dhcp6;
@@ -7,10 +7,11 @@ mod dns;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
-mod health;
+pub(crate) mod health;
 mod learning;
 mod queue;
 mod ra;
+mod reject;
 mod tcp;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -20,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED,
-    PortId, Punted, Reason, ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY,
+    KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -148,6 +149,7 @@ impl Server {
             KIND_HEALTH => self
                 .health
                 .deliver(&self.sender, workload.id, &Request::parse(&punted.frame)?)?,
+            KIND_REJECT => reject::answer(&self.sender, workload.id, punted),
             KIND_STANDBY => self.activate(workload),
             KIND_NEW_MAC | KIND_ANNOUNCEMENT => self.learners.observe(workload, punted),
             KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),

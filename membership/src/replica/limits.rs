@@ -77,6 +77,20 @@ impl Replica {
             && usage.version_bytes.saturating_add(bytes) <= share(self.limits.version_bytes)
     }
 
+    /// Whether a domain stays within its share of `node`'s quota with this many more object versions and bytes. It must
+    /// leave as much free as it holds, besides a quarter of the quota for small domains.
+    pub(crate) fn share_allows_versions(&self, node: NodeId, scope: &Scope, versions: usize, bytes: usize) -> bool {
+        let (all, own) = (self.usage(node), self.usages.in_scope(node, scope));
+        let fits = |limit: usize, all: usize, own: usize| own <= limit / 512 || all + own <= limit - limit / 4;
+        *scope == Scope::System
+            || fits(self.limits.versions, all.versions + versions, own.versions + versions)
+                && fits(
+                    self.limits.version_bytes,
+                    all.version_bytes + bytes,
+                    own.version_bytes + bytes,
+                )
+    }
+
     /// Whether `node` stays within its quota if its facts in `scope` are replaced by this many facts and bytes.
     pub(crate) fn quota_allows_facts(&self, node: NodeId, scope: &Scope, facts: usize, bytes: usize) -> bool {
         let usage = self.usage(node);

@@ -26,6 +26,8 @@ pub struct Usage {
 #[derive(Debug, Default)]
 pub(super) struct Usages {
     by_node: BTreeMap<NodeId, Usage>,
+    /// Counts only object versions.
+    by_scope: BTreeMap<(NodeId, Scope), Usage>,
     /// For each node that has reached its storage quota, its object versions in the order in which they are evicted.
     queues: BTreeMap<NodeId, EvictionQueue>,
 }
@@ -40,6 +42,10 @@ pub(super) fn queue_entry(version: &Signed<Intent>) -> ((u64, Digest), (Scope, K
 impl Usages {
     pub(super) fn of(&self, node: NodeId) -> Usage {
         self.by_node.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(super) fn in_scope(&self, node: NodeId, scope: &Scope) -> Usage {
+        self.by_scope.get(&(node, scope.clone())).copied().unwrap_or_default()
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
@@ -69,9 +75,11 @@ impl Usages {
 
     pub(super) fn add(&mut self, version: &Signed<Intent>) {
         let writer = version.value().dot.writer;
-        let usage = self.by_node.entry(writer).or_default();
-        usage.versions += 1;
-        usage.version_bytes += version.raw().len();
+        let in_scope = self.by_scope.entry((writer, version.value().scope.clone()));
+        for usage in [self.by_node.entry(writer).or_default(), in_scope.or_default()] {
+            usage.versions += 1;
+            usage.version_bytes += version.raw().len();
+        }
         if let Some(queue) = self.queues.get_mut(&writer) {
             queue.extend([queue_entry(version)]);
         }
@@ -79,9 +87,17 @@ impl Usages {
 
     pub(super) fn remove(&mut self, version: &Signed<Intent>) {
         let writer = version.value().dot.writer;
-        let usage = self.by_node.entry(writer).or_default();
-        usage.versions = usage.versions.saturating_sub(1);
-        usage.version_bytes = usage.version_bytes.saturating_sub(version.raw().len());
+        let key = (writer, version.value().scope.clone());
+        for usage in [
+            self.by_node.entry(writer).or_default(),
+            self.by_scope.entry(key.clone()).or_default(),
+        ] {
+            usage.versions = usage.versions.saturating_sub(1);
+            usage.version_bytes = usage.version_bytes.saturating_sub(version.raw().len());
+        }
+        if self.by_scope[&key].versions == 0 {
+            self.by_scope.remove(&key);
+        }
         if let Some(queue) = self.queues.get_mut(&writer) {
             queue.remove(&(version.value().dot.counter, version.digest()));
             if queue.is_empty() {

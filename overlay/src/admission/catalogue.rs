@@ -25,6 +25,8 @@ pub struct Catalogue {
     domains: BTreeMap<DomainName, Contents>,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
+    /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
+    pub small_policies: bool,
     /// Tunnel and advertised addresses of all nodes.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
 }

@@ -11,7 +11,7 @@ use super::edge_fault::EdgeFault as Fault;
 use super::refusal::{Refusal, Rule};
 use crate::object::gateway::GatewayMode;
 use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
-use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
+use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
 use crate::types::name::DomainName;
 use crate::types::prefix::overlap;
 use crate::types::subnet::{Subnet, unusable_address};
@@ -68,6 +68,8 @@ struct Rules<'a> {
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
     /// Floating IPs by endpoint and family.
     assigned: BTreeMap<(&'a Label, bool), &'a Label>,
+    /// Floating IPs by inner address.
+    inner: BTreeMap<IpAddr, &'a Label>,
 }
 
 impl<'a> Rules<'a> {
@@ -84,6 +86,7 @@ impl<'a> Rules<'a> {
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
             assigned: BTreeMap::new(),
+            inner: BTreeMap::new(),
         };
         if !contents.balancers.is_empty() {
             rules.read_endpoints();
@@ -234,12 +237,22 @@ impl<'a> Rules<'a> {
             .get(&spec.gateway)
             .ok_or(("spec.gateway", Fault::Missing(Kind::Gateway, spec.gateway.clone())))?;
         require(
+            !spec.address.is_unspecified(),
+            "spec.address",
+            Fault::PoolExhausted(spec.gateway.clone()),
+        )?;
+        require(
             gateway.pool_contains(spec.address),
             "spec.address",
             Fault::NotInPool(spec.address, spec.gateway.clone()),
         )?;
         self.take(spec.address, Kind::FloatingIP, name)
             .map_err(|fault| ("spec.address", fault))?;
+        if let Some(inner) = spec.inner_address {
+            return self
+                .inner_address(name, spec, inner, gateway)
+                .map_err(|fault| ("spec.innerAddress", fault));
+        }
         let (Some(endpoint), v4) = (&spec.endpoint, spec.address.is_ipv4()) else {
             return Ok(());
         };
@@ -249,22 +262,56 @@ impl<'a> Rules<'a> {
                 Fault::SecondFloatingIP(endpoint.clone(), other.clone()),
             ));
         }
-        let Some(network) = self.contents.endpoints.get(endpoint).map(|it| &it.network) else {
+        let Some(EndpointSpec { network, addresses, .. }) = self.contents.endpoints.get(endpoint) else {
             return Ok(());
         };
-        let joined = self
-            .contents
-            .routers
-            .get(&gateway.router)
-            .is_some_and(|router| router.networks.contains(network));
+        if let Some(&first) = addresses.iter().find(|it| it.is_ipv4() == v4) {
+            self.take_inner(first, name).map_err(|fault| ("spec.endpoint", fault))?;
+        }
         let has_family = self
             .subnets()
             .any(|(of, subnet)| of == network && subnet.ipv4().is_some() == v4);
         require(
-            joined && has_family,
+            self.is_behind(gateway, network) && has_family,
             "spec.endpoint",
             Fault::EndpointUnreachable(endpoint.clone()),
         )
+    }
+
+    fn inner_address(
+        &mut self,
+        name: &'a Label,
+        spec: &FloatingIPSpec,
+        inner: IpAddr,
+        gateway: &GatewaySpec,
+    ) -> Result<(), Fault> {
+        if spec.endpoint.is_some() {
+            return Err(Fault::Field("specify either `endpoint` or `innerAddress`"));
+        }
+        if self.contents.balancers.values().any(|it| it.addresses.contains(&inner)) {
+            return Err(Fault::Field(
+                "it belongs to a load balancer; add an address of the pool to that instead",
+            ));
+        }
+        let (_, subnet) = self
+            .subnets()
+            .find(|(network, it)| it.contains(inner) && self.is_behind(gateway, network))
+            .filter(|_| inner.is_ipv4() == spec.address.is_ipv4())
+            .ok_or(Fault::InnerUnreachable(inner))?;
+        subnet
+            .check_assignable(inner)
+            .map_err(|why| Fault::Reserved(inner, why))?;
+        self.take_inner(inner, name)
+    }
+
+    fn take_inner(&mut self, inner: IpAddr, name: &'a Label) -> Result<(), Fault> {
+        let other = self.inner.insert(inner, name);
+        other.map_or(Ok(()), |other| Err(Fault::InnerTaken(inner, other.clone())))
+    }
+
+    fn is_behind(&self, gateway: &GatewaySpec, network: &Label) -> bool {
+        let router = self.contents.routers.get(&gateway.router);
+        router.is_some_and(|it| it.networks.contains(network))
     }
 
     fn balancer(&mut self, name: &'a Label, spec: &LoadBalancerSpec) -> Checked {

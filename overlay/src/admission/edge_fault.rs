@@ -27,6 +27,12 @@ pub enum EdgeFault {
     Overlap(IpNet, String),
     #[error("{0} is not in the addressPool of Gateway {1}")]
     NotInPool(IpAddr, Label),
+    #[error("the addressPool of Gateway {0} has no free address; an admin can extend it")]
+    PoolExhausted(Label),
+    #[error("{0} must be in a network of the gateway's router, and of the same family as the floating IP")]
+    InnerUnreachable(IpAddr),
+    #[error("{0} also has FloatingIP {1}")]
+    InnerTaken(IpAddr, Label),
     #[error("{0} is also used by {1} {2}")]
     Taken(IpAddr, Kind, Label),
     #[error("{0} is also used by LoadBalancer {1}")]

@@ -7,7 +7,7 @@ use membership::hlc::Stamp;
 
 use super::catalogue::Contents;
 use super::holders::{AssignedAddress, Holders};
-use super::reserve_vni;
+use super::{floating, reserve_vni};
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;
@@ -30,6 +30,7 @@ pub(super) fn fill(
         after.insert(object.name.clone(), object.spec.clone(), stamp);
     }
     fill_vnis(domain, before, part, vnis, &mut after);
+    floating::fill(before, part, &mut after);
     let mut holders = Holders::new(&after, part.len());
     for (_, object) in part {
         if let Spec::Endpoint(given) = &object.spec {

@@ -12,10 +12,12 @@ pub mod delete;
 mod edge;
 mod edge_fault;
 mod fill;
+mod floating;
 pub mod hazards;
 mod holders;
 pub mod order;
 pub mod privilege;
+pub mod quota;
 pub mod refusal;
 mod routing;
 mod rules;
@@ -94,7 +96,7 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     let mut verdicts = Verdicts::new();
     for (domain, part) in parts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
-        let verdict = admit_domain(domain, before, &part, &vnis, &outside, catalogue.exclusive_sources);
+        let verdict = admit_domain(domain, before, &part, &vnis, &outside, catalogue);
         if let Ok(changes) = &verdict {
             changes.iter().for_each(|change| reserve_vni(&mut vnis, &change.object));
             outside
@@ -135,14 +137,22 @@ fn admit_domain(
     part: &[(usize, &Object)],
     vnis: &Owners,
     outside: &edge::Outside<'_>,
-    exclusive_sources: bool,
+    catalogue: &Catalogue,
 ) -> Result<Vec<Change>, Vec<Refusal>> {
     let refusals = find_duplicates(part);
     if !refusals.is_empty() {
         return Err(refusals);
     }
     let (after, holders) = fill::fill(domain, before, part, vnis);
-    let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, exclusive_sources);
+    let mut refusals = rules::check(
+        domain,
+        before,
+        (&after, &holders),
+        part,
+        vnis,
+        catalogue.exclusive_sources,
+    );
+    refusals.extend(quota::check(before, &after, part, catalogue.small_policies));
     refusals.extend(edge::check(domain, before, &after, part, outside));
     refusals.extend(chains::check(before, &after, part));
     let changes: Vec<Change> = part

@@ -1,33 +1,70 @@
 //! The changes that reach beyond a domain, and therefore need an admin.
 
+use std::collections::BTreeSet;
+
+use membership::id::Label;
 use serde_json::{Value, json};
 
 use super::contents::Contents;
-use crate::object::Spec;
+use crate::object::definition::Definition as _;
+use crate::object::{ChainSpec, Kind, SecurityPolicySpec, Spec};
 
 /// Returns the first admin-only setting that differs between `old` and `new`. An argument is `None` if the object does
 /// not exist.
 #[must_use]
-pub fn needs_admin(contents: &Contents, old: Option<&Spec>, new: Option<&Spec>) -> Option<&'static str> {
+pub fn needs_admin(_contents: &Contents, old: Option<&Spec>, new: Option<&Spec>) -> Option<&'static str> {
     match (old, new) {
         (Some(Spec::Network(old)), Some(Spec::Network(new))) if old.vni == new.vni => {}
         (_, Some(Spec::Network(new))) if new.vni.is_some() => return Some("spec.vni"),
         _ => {}
     }
-    let [old, new] = [old, new].map(|spec| spec.map(|it| privileged(contents, it)).unwrap_or_default());
+    let [old, new] = [old, new].map(|spec| spec.map(privileged).unwrap_or_default());
     old.iter()
         .chain(&new)
         .find(|it| !old.contains(it) || !new.contains(it))
         .map(|(what, _)| *what)
 }
 
+impl Spec {
+    /// Whether it is a protected policy or chain.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        matches!(
+            self,
+            Self::SecurityPolicy(SecurityPolicySpec { protected: true, .. })
+                | Self::Chain(ChainSpec { protected: true, .. })
+        )
+    }
+}
+
+/// The protected objects, and the objects that they use. An editor's prune and rollback leave them alone.
+#[must_use]
+pub fn protected_objects(contents: &Contents) -> BTreeSet<(Kind, Label)> {
+    let policies = contents.policies.iter().filter(|(_, it)| it.protected);
+    let mut all = BTreeSet::from_iter(policies.map(|(name, _)| (Kind::SecurityPolicy, name.clone())));
+    for (name, chain) in contents.chains.iter().filter(|(_, it)| it.protected) {
+        let used = chain.references().into_iter().chain([(Kind::Chain, name)]);
+        all.extend(used.map(|(kind, name)| (kind, name.clone())));
+    }
+    all
+}
+
+/// The protected chain that uses a function or an endpoint. Only an admin may change such an object.
+#[must_use]
+pub fn protecting_chain<'a>(contents: &'a Contents, kind: Kind, name: &Label) -> Option<&'a Label> {
+    let mut protected = contents.chains.iter().filter(|(_, it)| it.protected);
+    let user = protected.find(|(_, chain)| chain.references().contains(&(kind, name)));
+    user.map(|(name, _)| name)
+}
+
 /// The privileged settings that an object has.
-fn privileged(contents: &Contents, spec: &Spec) -> Vec<(&'static str, Value)> {
+fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
     let mut settings = match spec {
         Spec::Domain(it) => vec![
             ("the set of domains", json!(true)),
             ("spec.trustedSigners", json!(it.trusted_signers)),
             ("spec.encapsulation", json!(it.encapsulation)),
+            ("spec.quota", json!(it.quota)),
         ],
         Spec::Network(it) => vec![
             (
@@ -40,17 +77,9 @@ fn privileged(contents: &Contents, spec: &Spec) -> Vec<(&'static str, Value)> {
             ("spec.allowedHosts", json!(it.allowed_hosts)),
             ("spec.container", json!(it.container)),
         ],
-        Spec::Gateway(_) | Spec::FloatingIP(_) => vec![("gateways and floating IPs", json!(spec))],
-        Spec::LoadBalancer(it) => {
-            let external = it
-                .addresses
-                .iter()
-                .filter(|address| contents.gateways.values().any(|it| it.pool_contains(**address)));
-            vec![(
-                "external addresses and their ports",
-                external.map(|address| json!((address, &it.ports))).collect(),
-            )]
-        }
+        Spec::Gateway(_) => vec![("gateways", json!(spec))],
+        Spec::SecurityPolicy(it) if it.protected => vec![("protected policies", json!(spec))],
+        Spec::Chain(it) if it.protected => vec![("protected chains", json!(spec))],
         Spec::Chain(it) => vec![(
             "timeBudget",
             it.steps
@@ -58,7 +87,9 @@ fn privileged(contents: &Contents, spec: &Spec) -> Vec<(&'static str, Value)> {
                 .filter_map(|it| Some(json!((&it.function, it.time_budget?))))
                 .collect(),
         )],
-        Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) => Vec::new(),
+        Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) | Spec::LoadBalancer(_) => {
+            Vec::new()
+        }
     };
     settings.retain(|(_, value)| !value.is_null() && *value != json!([]));
     settings

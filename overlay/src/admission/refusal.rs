@@ -9,6 +9,7 @@ use membership::record::BATCH_RECORDS_MAX;
 use super::BODY_MAX;
 use super::chains::ChainFault;
 use super::edge_fault::EdgeFault;
+use crate::compile::ruleset::Size;
 use crate::forwarding::{GROUPS_MAX, RULES_MAX};
 use crate::object::Kind;
 use crate::object::kinds::endpoint::Source;
@@ -181,13 +182,30 @@ pub enum Rule {
     BreaksRouter { router: Label, why: String },
     /// The domain's policies exceed the datapath's limits.
     #[error(
-        "the domain's policies would have {rules} rules with {groups} different selectors; the limits are {RULES_MAX} and {GROUPS_MAX} (a rule counts once for each CIDR and each port range)"
+        "the domain's policies would have {rules} rules with {groups} different selectors; the limits are {} and {}, or {RULES_MAX} and {GROUPS_MAX} with protected policies (a rule counts once for each CIDR and each port range)",
+        Size::UNPROTECTED_MAX.rules,
+        Size::UNPROTECTED_MAX.groups
     )]
     TooManyRules {
         /// The number of rules in both directions.
         rules: usize,
         /// The number of distinct selectors.
         groups: usize,
+    },
+    /// The domain's policies exceed the limits of earlier releases.
+    #[error(
+        "more than 1024 rules or 256 different selectors in a domain need cluster version 7: upgrade all nodes, then run `fabricctl cluster upgrade --finish` on an anchor"
+    )]
+    TooManyRulesBefore7,
+    /// The change exceeds the domain's quota.
+    #[error(
+        "quota exceeded: the domain would use {wanted} {resource}, and its quota is {limit}; an admin can raise it"
+    )]
+    QuotaExceeded {
+        /// The key in the Domain's `quota`.
+        resource: &'static str,
+        wanted: usize,
+        limit: u32,
     },
     /// A gateway, floating IP or load balancer is invalid.
     #[error(transparent)]

@@ -1,12 +1,11 @@
-//! Admission rules for routers, allowed addresses and policies.
+//! Admission rules for routers and allowed addresses.
 
 use super::catalogue::Contents;
 use super::refusal::Rule;
 use super::rules::Check;
-use crate::compile::ruleset::Size;
 use crate::object::kinds::endpoint::Source;
 use crate::object::kinds::router::Target;
-use crate::object::{EndpointSpec, Kind, NetworkSpec, RouterSpec, Spec};
+use crate::object::{EndpointSpec, Kind, NetworkSpec, RouterSpec};
 use crate::types::address::router_mac;
 use crate::types::name::{EndpointName, NetworkName, RouterName};
 use crate::types::subnet::Subnet;
@@ -90,23 +89,6 @@ impl Check<'_> {
             if let Some(rule) = allowed.or_else(own) {
                 self.refuse(index, "spec.allowedAddresses", rule);
             }
-        }
-    }
-
-    /// Checks the policies against the datapath's limits, and blames the last changed policy. A domain that is already
-    /// over a limit may make changes that increase neither count.
-    pub(super) fn policies(&mut self) {
-        let [before, after] = [self.before, self.after].map(|contents| Size::of(contents.policies.values()));
-        if after.fits() || (after.rules <= before.rules && after.groups <= before.groups) {
-            return;
-        }
-        let changed = self.part.iter().rev().find(|(_, object)| match &object.spec {
-            Spec::SecurityPolicy(spec) => self.before.policies.get(&object.name) != Some(spec),
-            _ => false,
-        });
-        if let Some(&(index, _)) = changed {
-            let Size { groups, rules } = after;
-            self.refuse(index, "spec", Rule::TooManyRules { groups, rules });
         }
     }
 }

@@ -81,7 +81,6 @@ pub(super) fn check(
             | Spec::Chain(_) => {}
         }
     }
-    check.policies();
     check.refusals
 }
 

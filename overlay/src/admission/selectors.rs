@@ -10,15 +10,10 @@ use crate::object::{Object, Spec};
 pub(super) fn of(spec: &Spec) -> Vec<&Selector> {
     match spec {
         Spec::SecurityPolicy(it) => {
-            let peers = it
-                .rules
-                .ingress()
-                .iter()
-                .chain(it.rules.egress())
-                .filter_map(|rule| match &rule.peer {
-                    Some(Peer::Selector(selector)) => Some(selector),
-                    _ => None,
-                });
+            let peers = it.rules.all().filter_map(|rule| match &rule.peer {
+                Some(Peer::Selector(selector)) => Some(selector),
+                _ => None,
+            });
             peers.chain([&it.applies_to]).collect()
         }
         Spec::Chain(it) => vec![&it.applies_to],

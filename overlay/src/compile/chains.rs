@@ -104,10 +104,7 @@ pub(super) fn select(
     for (name, endpoint) in endpoints.iter().take_while(|_| !view.chains.is_empty()) {
         let appliance = steps().flat_map(ChainStep::appliance_ports).any(|it| it == name);
         let selected_by = [ChainDirection::Egress, ChainDirection::Ingress].map(|opposite| {
-            let chains = view
-                .chains
-                .iter()
-                .filter(|(_, it)| !appliance && it.direction != opposite && it.applies_to.selects(endpoint.labels));
+            let chains = view.chains_of(endpoint.labels, opposite).filter(|_| !appliance);
             if chains.clone().map(|(_, it)| it.steps.len()).sum::<usize>() > STEPS_MAX {
                 report.endpoint(name, &Cause::TooManySteps);
             }

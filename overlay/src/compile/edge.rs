@@ -195,6 +195,7 @@ fn connected_networks(segments: &Segments, router: &RouterName) -> BTreeSet<Netw
 struct Index<'a> {
     edge: &'a Edge,
     floating: BTreeMap<&'a EndpointName, Vec<&'a FloatingIPSpec>>,
+    floating_by_inner: BTreeMap<IpAddr, &'a FloatingIPSpec>,
     listed: BTreeMap<IpAddr, Vec<(&'a Label, &'a Balancer)>>,
 }
 
@@ -203,6 +204,10 @@ impl<'a> Index<'a> {
         let mut index = Self {
             edge,
             floating: BTreeMap::new(),
+            floating_by_inner: floating
+                .values()
+                .filter_map(|(_, it)| Some((it.inner_address?, *it)))
+                .collect(),
             listed: BTreeMap::new(),
         };
         for (endpoint, spec) in floating
@@ -241,6 +246,11 @@ impl<'a> Index<'a> {
         member
             .floating
             .extend(floating.filter_map(|it| Some((first_address(endpoint, it.address.is_ipv4())?, it.address))));
+        for inner in &member.addresses {
+            if let Some(spec) = self.floating_by_inner.get(inner).filter(|it| it.gateway == *gateway) {
+                member.floating.entry(*inner).or_insert(spec.address);
+            }
+        }
         let blocks = view.edge.blocks.get(name).into_iter().flat_map(|(_, blocks)| &blocks.0);
         member.blocks.extend(blocks.filter(|block| block.belongs_to(spec)));
         Some(member.into())

@@ -10,7 +10,7 @@ use super::segments::Segments;
 use super::sharing::{self, Held};
 use super::sources;
 use crate::forwarding::condition::{Cause, Report};
-use crate::forwarding::{FdbEntry, Group, Location, Port, PortOptions, Sharing};
+use crate::forwarding::{FdbEntry, Group, Identity, Location, Port, PortOptions, Sharing};
 use crate::object::NetworkSpec;
 use crate::object::kinds::endpoint::Labels;
 use crate::types::address;
@@ -86,6 +86,7 @@ impl CompiledEndpoint<'_> {
         name: &EndpointName,
         mac: Mac,
         place: Location,
+        identity: Identity,
         groups: BTreeSet<Group>,
     ) -> FdbEntry {
         let learned = self.held.learned.iter().filter(|(_, (holder, _))| *holder == mac);
@@ -110,6 +111,7 @@ impl CompiledEndpoint<'_> {
             place,
             addresses,
             prefixes,
+            identity,
             groups,
             sharing: (sharing != Sharing::default()).then(|| Box::new(sharing)),
         }

@@ -25,11 +25,12 @@ use ipnet::IpNet;
 use membership::id::NodeId;
 
 use self::endpoints::CompiledEndpoint;
-use self::ruleset::Ruleset;
+use self::policies::Policies;
+use self::ruleset::Selectors;
 use self::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::edge::Edge;
-use crate::forwarding::{FdbEntry, Forwarding, Group, Location, Port, Route, Router, Segment};
+use crate::forwarding::{FdbEntry, Forwarding, Group, Identity, Location, Port, Route, Router, Segment};
 use crate::object::kinds::endpoint::Labels;
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName, Vni};
 use crate::types::subnet::Subnet;
@@ -39,13 +40,23 @@ use crate::view::fact::Vtep;
 /// Compiles the domain for the host `here`.
 #[must_use]
 pub fn compile(view: &View, here: NodeId) -> Forwarding {
-    compile_part(view, here, &BTreeSet::new())
+    compile_all(view, here, &BTreeSet::new()).0
+}
+
+/// Compiles the whole domain, with the networks in `elsewhere` even if they have no local port.
+pub(crate) fn compile_all(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>) -> (Forwarding, Policies) {
+    let (policies, rules) = policies::compile(view);
+    let mut forwarding = compile_part(view, here, elsewhere, &policies);
+    if !forwarding.networks.is_empty() {
+        forwarding.rules = rules;
+    }
+    (forwarding, policies)
 }
 
 /// Compiles a view that has only some of a domain's endpoints. It must include all that can conflict with them, and all
-/// next hops. `elsewhere` lists the networks in which the omitted endpoints have local ports.
-pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>) -> Forwarding {
-    let mut report = Report::default();
+/// next hops. `elsewhere` lists the networks in which the omitted endpoints have local ports. The result has no rules.
+fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, policies: &Policies) -> Forwarding {
+    let mut report = policies.report.clone();
     for ((kind, name), why) in &view.unreadable {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
     }
@@ -55,7 +66,6 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     let mut routers = routers::compile(view, here, &segments, &admitted, &mut report);
     let mut edge = edge::compile(view, here, &segments, &admitted, &mut report);
     edge::add_routes(view, &edge, &mut routers, &mut report);
-    let (default_policy, ruleset) = policies::compile(view, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
     chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge
@@ -78,14 +88,15 @@ pub(crate) fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<Netwo
     edge.gateways.retain(|_, it| routers.contains_key(&it.spec.router));
     edge.members.retain(|_, it| networks.contains_key(&it.network));
     services::add_addresses(&view.domain, &edge, &mut networks, &mut routers);
-    let stations = fdb_entries(view, &admitted, &networks, &ruleset, here, &mut report);
+    let stations = fdb_entries(view, &admitted, &networks, &policies.selectors, here, &mut report);
     fill_members(&mut networks, &stations);
     Forwarding {
         domain: view.domain.clone(),
-        default_policy,
+        default_policy: policies.default,
+        connection_quota: view.spec.quota.connections,
         encapsulation: view.spec.encapsulation,
         routers,
-        rules: if networks.is_empty() { Vec::new() } else { ruleset.rules },
+        rules: Vec::new(),
         hosts: hosts(view, &stations, &edge),
         edge,
         chains: chains::resolve(view, &admitted, &mut report),
@@ -178,12 +189,12 @@ fn fdb_entries(
     view: &View,
     admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
     networks: &BTreeMap<NetworkName, Segment>,
-    ruleset: &Ruleset<'_>,
+    selectors: &Selectors,
     here: NodeId,
     report: &mut Report,
 ) -> BTreeMap<(Vni, Mac), FdbEntry> {
     // Most endpoints share their labels with others.
-    let mut groups: BTreeMap<&Labels, BTreeSet<Group>> = BTreeMap::new();
+    let mut identities: BTreeMap<&Labels, (Identity, BTreeSet<Group>)> = BTreeMap::new();
     let mut stations = BTreeMap::new();
     for (name, endpoint) in admitted
         .iter()
@@ -198,12 +209,14 @@ fn fdb_entries(
         if place != Location::Here && !reachable(view, name, host, here, report) {
             continue;
         }
-        let groups = groups.entry(endpoint.labels);
-        let groups = groups.or_insert_with(|| ruleset.groups(endpoint.labels));
+        let labels = endpoint.labels;
+        let (identity, groups) = identities
+            .entry(labels)
+            .or_insert_with(|| (labels.identity(), selectors.groups(labels)));
         for &mac in endpoint.held.macs.iter().chain([&endpoint.mac]) {
             stations.insert(
                 (endpoint.vni, mac),
-                endpoint.fdb_entry(name, mac, place, groups.clone()),
+                endpoint.fdb_entry(name, mac, place, *identity, groups.clone()),
             );
         }
     }

@@ -1,14 +1,24 @@
 //! Compiles a domain's default policy and rules, and reports the policies' conditions.
 
-use super::ruleset::Ruleset;
+use super::ruleset::{Ruleset, Selectors, Size};
+use crate::forwarding::Rule;
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::Kind;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::policy::FENCE;
 use crate::view::{PolicyVersion, View};
 
-/// Returns the default policy and the rules. If the rules exceed the limits, all traffic is denied.
-pub(crate) fn compile<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy, Ruleset<'a>) {
+/// What the compilation of endpoints needs to know of the policies.
+#[derive(Debug)]
+pub(crate) struct Policies {
+    pub(crate) default: DefaultPolicy,
+    pub(crate) selectors: Selectors,
+    pub(crate) report: Report,
+}
+
+/// Compiles the policies and their rules. If the rules exceed the limits, all traffic is denied.
+pub(crate) fn compile(view: &View) -> (Policies, Vec<Rule>) {
+    let mut report = Report::default();
     for (name, versions) in &view.policies {
         if name.as_str() == FENCE {
             report.add(Kind::Domain, view.domain.as_str(), &Cause::ApplyUnfinished);
@@ -20,10 +30,16 @@ pub(crate) fn compile<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy
             report.policy(name, &Cause::PolicyUnreadable);
         }
     }
-    match Ruleset::of(&view.policies) {
+    for ((kind, name), why) in view
+        .unreadable
+        .iter()
+        .filter(|((kind, _), _)| *kind == Kind::SecurityPolicy)
+    {
+        report.add(*kind, name, &Cause::Unreadable(why.clone()));
+    }
+    let (default, Ruleset { rules, selectors }) = match Ruleset::of(&view.policies) {
         Ok(ruleset) => (view.spec.default_policy, ruleset),
-        Err(size) => {
-            let (rules, groups) = (size.rules, size.groups);
+        Err(Size { rules, groups }) => {
             report.add(
                 Kind::Domain,
                 view.domain.as_str(),
@@ -31,5 +47,13 @@ pub(crate) fn compile<'a>(view: &'a View, report: &mut Report) -> (DefaultPolicy
             );
             (DefaultPolicy::Deny, Ruleset::default())
         }
-    }
+    };
+    (
+        Policies {
+            default,
+            selectors,
+            report,
+        },
+        rules,
+    )
 }

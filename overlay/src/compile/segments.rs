@@ -41,11 +41,15 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
     by_age.sort_by_key(|(name, network)| (network.stamp, *name));
     let mut numbers: BTreeMap<Vni, &NetworkName> = BTreeMap::new();
     let (mut segments, mut subnets) = (BTreeMap::new(), BTreeMap::new());
-    for (index, (name, network)) in by_age.iter().enumerate() {
-        subnets.insert(
-            (*name).clone(),
-            routable_subnets(name, network, &by_age[..index], report),
-        );
+    let overlapping = overlapping_networks(view);
+    let mut older = Vec::new();
+    for (name, network) in &by_age {
+        let mut routable = network.spec.subnets.to_vec();
+        if overlapping.contains(name) {
+            routable = routable_subnets(name, network, &older, report);
+            older.push((*name, *network));
+        }
+        subnets.insert((*name).clone(), routable);
         match resolve_vni(view, network, &numbers) {
             Ok(vni) => {
                 numbers.insert(vni, name);
@@ -93,6 +97,25 @@ fn resolve_vni(view: &View, network: &NetworkView, numbers: &BTreeMap<Vni, &Netw
         }),
         None => Ok(vni),
     }
+}
+
+/// The networks with a subnet that overlaps another. Only concurrent writes create them.
+fn overlapping_networks(view: &View) -> BTreeSet<&NetworkName> {
+    let all = view
+        .networks
+        .iter()
+        .flat_map(|(name, it)| it.spec.subnets.iter().map(move |subnet| (*subnet, name)));
+    let mut all = Vec::from_iter(all);
+    // A subnet sorts directly before those that it contains.
+    all.sort_by_key(|(subnet, _)| (subnet.net().network(), subnet.net().prefix_len()));
+    let (mut overlapping, mut outer) = (BTreeSet::new(), None::<(Subnet, &NetworkName)>);
+    for (subnet, name) in all {
+        match outer {
+            Some((other, owner)) if other.overlaps(subnet) => overlapping.extend([owner, name]),
+            _ => outer = Some((subnet, name)),
+        }
+    }
+    overlapping
 }
 
 /// The subnets that overlap no older network. An overlapping subnet is not routable, but switching within it still

@@ -208,7 +208,7 @@ impl Cause {
 }
 
 /// Collects conditions.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Report(Conditions);
 
 impl Report {

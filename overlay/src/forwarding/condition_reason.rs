@@ -76,6 +76,7 @@ reasons! {
     DeniesAll: OwnDomain,
     ApplyUnfinished: OwnDomain,
     TooManyRules: OwnDomain,
+    ShareExceeded: OwnDomain,
     // Gateways, floating IPs and load balancers
     AddressConflict: OtherDomain(OLDER_OBJECT),
     NoRouter: OwnDomain,

@@ -42,8 +42,8 @@ pub struct Forwarding {
     pub networks: BTreeMap<NetworkName, Segment>,
     /// The routers of these networks.
     pub routers: BTreeMap<RouterName, Router>,
-    /// The domain's rules in evaluation order: by descending priority, then policy name, version and position. Empty
-    /// groups and unmatchable rules are omitted only where that changes no verdict.
+    /// The domain's rules in evaluation order: protected policies first, then by descending priority, policy name,
+    /// version and position. Empty groups and unmatchable rules are omitted only where that changes no verdict.
     ///
     /// Each run of rules is evaluated separately ([`Rule::is_in_same_run`]). A policy whose versions differ in
     /// priority has several runs. If [`RULES_MAX`] or [`GROUPS_MAX`] is exceeded, the list is empty and the default
@@ -65,20 +65,25 @@ pub struct Forwarding {
     pub edge: Edge,
     /// All chains, in a [`Change`] too.
     pub chains: chain::Chains,
+    /// The most established connections that the domain may have on this host.
+    pub connection_quota: Option<u32>,
 }
 
-/// An incremental update of a [`Forwarding`], after a change of only endpoints or only rules.
+/// An incremental update of a [`Forwarding`], after a change of endpoints or policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The new state, without FDB entries. Endpoint conditions are included only for [`Self::endpoints`]. Group
-    /// selectors, VNIs and the encapsulation are unchanged.
+    /// The new state, without FDB entries. Endpoint conditions are included only for [`Self::endpoints`]. VNIs
+    /// and the encapsulation are unchanged.
     pub forwarding: Forwarding,
     /// The endpoints that were recompiled.
     pub endpoints: BTreeSet<EndpointName>,
     /// The FDB entries that may have changed: the new value, or `None` for a removal.
     pub stations: BTreeMap<(Vni, Mac), Option<FdbEntry>>,
-    /// The rules before the change, if it replaces them.
+    /// The rules before the change, if it replaces them or their selectors.
     pub previous_rules: Option<Vec<Rule>>,
+    /// `None` for each identity that has lost its last FDB entry. With `previous_rules`, also the new groups of every
+    /// other identity, which replace [`FdbEntry::groups`] of the entries that are not in this change.
+    pub identities: BTreeMap<Identity, Option<BTreeSet<Group>>>,
 }
 
 impl Change {
@@ -147,11 +152,15 @@ pub enum Route {
 /// The index of a selector in the domain's rules, below [`GROUPS_MAX`]. Indexes are not stable between compiles.
 pub type Group = u16;
 
+/// A hash of an endpoint's labels. Endpoints with the same identity are in the same groups, whatever the policies. 0
+/// stands for a sender or receiver that is no endpoint.
+pub type Identity = u64;
+
 /// Maximum number of distinct selectors in a domain's rules.
-pub const GROUPS_MAX: usize = 256;
+pub const GROUPS_MAX: usize = 32_768;
 
 /// Maximum number of compiled rules in a domain, in both directions together.
-pub const RULES_MAX: usize = 1024;
+pub const RULES_MAX: usize = 131_072;
 
 /// A compiled SecurityPolicy rule. Selectors are replaced by group indexes, and each FDB entry lists its groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -244,6 +253,7 @@ pub struct FdbEntry {
     /// The allowed addresses and prefixes that the entry currently holds. The workload itself answers ARP and ND for
     /// them.
     pub prefixes: BTreeSet<IpNet>,
+    pub identity: Identity,
     /// The rule selectors that match the endpoint.
     pub groups: BTreeSet<Group>,
     /// Set if the entry shares addresses with other FDB entries.

@@ -27,8 +27,8 @@ impl Content {
     fn of(field: &str) -> Self {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
-            | "ntpServers" | "nextServer" => Self::Address,
-            "cidrs" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
+            | "ntpServers" | "nextServer" | "innerAddress" => Self::Address,
+            "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
             | "in" | "out" => Self::Reference,
             _ => Self::Other,

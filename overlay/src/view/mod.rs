@@ -29,7 +29,9 @@ use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
 use self::workload::Learned;
 pub use crate::compat::view::*;
 use crate::object::age::acquired_at;
+use crate::object::chain::ChainDirection;
 use crate::object::kinds::domain::DefaultPolicy;
+use crate::object::kinds::endpoint::Labels;
 use crate::object::{
     ChainSpec, DomainSpec, EndpointSpec, FunctionSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec,
 };
@@ -219,7 +221,11 @@ impl View {
 
     /// Adds an object of a kind that uses only its shown version.
     fn add_object(&mut self, kind: Kind, name: Label, versions: &[&Intent], cluster: &Cluster) {
-        let Some(shown) = versions.first() else { return };
+        // An editor's concurrent write on another node must not replace a protected chain.
+        let protected = versions.iter().find(|it| kind == Kind::Chain && is_protected_chain(it));
+        let Some(shown) = protected.or(versions.first()) else {
+            return;
+        };
         let stamp = acquired_at(shown);
         match self.decode_version(kind, &name, shown) {
             Some(Spec::Network(spec)) => {
@@ -332,6 +338,17 @@ impl View {
         if stronger {
             endpoint.attachment = Some((fact.origin, detachment));
         }
+    }
+
+    /// The chains that select these labels and are not restricted to the `opposite` direction, in their order.
+    pub(crate) fn chains_of<'a>(
+        &'a self,
+        labels: &'a Labels,
+        opposite: ChainDirection,
+    ) -> impl Iterator<Item = (&'a Label, &'a ChainSpec)> + Clone {
+        let of_class = move |protected| self.chains.iter().filter(move |(_, it)| it.protected == protected);
+        let all = of_class(true).chain(of_class(false));
+        all.filter(move |(_, it)| it.direction != opposite && it.applies_to.selects(labels))
     }
 
     /// The hosts that have an attached endpoint of the domain or are its gateway nodes.
@@ -453,6 +470,11 @@ impl EndpointView {
 fn rank(version: &Intent) -> impl Ord {
     let body = version.body.as_ref().map(|body| (body.version, body.bytes.clone()));
     (version.stamp, version.dot, body)
+}
+
+fn is_protected_chain(version: &Intent) -> bool {
+    let spec = version.body.as_ref().map(|body| Spec::decode(Kind::Chain, body));
+    matches!(spec, Some(Ok(Spec::Chain(ChainSpec { protected: true, .. }))))
 }
 
 fn denies(version: &Intent) -> bool {

@@ -148,6 +148,7 @@ fn forwarding(here: &str) -> Forwarding {
         zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
+        connection_quota: None,
     };
     for who in ALL {
         place(&mut forwarding, here, who);
@@ -166,6 +167,7 @@ fn place(forwarding: &mut Forwarding, here: &str, (name, number, last, host, gro
         },
         addresses: addresses.into_iter().chain([mac.link_local().into()]).collect(),
         prefixes: prefixes.iter().map(|prefix| prefix.parse().unwrap()).collect(),
+        identity: groups.iter().map(|group| 1 << group).sum(),
         groups: groups.iter().copied().collect(),
         sharing: None,
     };

@@ -116,6 +116,10 @@ fn dns_resolver(lab: &Lab) -> Result<()> {
         .apply(&[lan(&format!("dns: {{enabled: true, records: [{records}]}}"))])?;
     site.egress(DNS_FILTER)?;
     check_filtering(&site, CLIENT.router_addresses())?;
+    contains(
+        &site.ctl("flows --dropped")?,
+        &["main", "dns-filter", "a.b.ads.test", "other.example"],
+    )?;
     for counter in ["allowed", "blocked"] {
         ensure!(
             site.status(&format!("0/counters/{counter}"))?.as_u64() >= Some(12),

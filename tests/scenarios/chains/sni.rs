@@ -43,6 +43,7 @@ fn lists(lab: &Lab) -> Result<()> {
     check_filtering(client, SERVER.addresses())?;
     site.reports("0/counters/allowed", 2)?;
     site.reports("0/counters/blocked", 2)?;
+    contains(&site.ctl("flows --dropped")?, &["main", "tls-sni-filter", "bad.test"])?;
     site.check_connectivity()?;
     for quic in Connection::udp(client, &site.server.netns, 443)? {
         site.drops("function", || quic.client.send("hello"))?;

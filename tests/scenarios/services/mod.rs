@@ -13,6 +13,7 @@ mod masquerade;
 mod modes;
 mod observe;
 mod path;
+mod reject;
 mod related;
 mod safety;
 mod segment;
@@ -59,6 +60,7 @@ pub(crate) fn translation() -> ExitCode {
         segment::steps(),
         masquerade::steps(),
         capacity::steps(),
+        reject::steps(),
     ];
     on(
         "translation",

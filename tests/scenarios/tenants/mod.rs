@@ -2,8 +2,10 @@
 
 mod commands;
 mod large;
+mod provider;
 mod roles;
 mod routes;
+mod shares;
 mod shell;
 
 use std::process::ExitCode;
@@ -34,6 +36,19 @@ pub(crate) fn main() -> ExitCode {
         step("a_line_wrapped_token_is_accepted", commands::token),
     ];
     on("tenants", || Lab::pair("tenants", Underlay::Ipv4), steps)
+}
+
+pub(crate) fn limits() -> ExitCode {
+    let steps = vec![
+        step("quotas_limit_a_domain_and_show_its_use", provider::quotas),
+        step(
+            "an_editor_cannot_remove_or_outrank_protected_objects",
+            provider::protected,
+        ),
+        step("an_editor_uses_only_the_gateway_pool", provider::self_service),
+        step("a_tenant_cannot_exhaust_a_shared_resource", shares::fill_each),
+    ];
+    on("limits", || Lab::pair("limits", Underlay::Ipv4), steps)
 }
 
 /// A domain with the network `lan` and the endpoints `e0`, `e1`, …, all labelled with `app`.

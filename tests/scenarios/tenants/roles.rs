@@ -4,10 +4,9 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
 
-use super::shell::Shell;
+use super::shell::{DENIED, Shell};
 use super::{document, manifest};
 
-const DENIED: i32 = 77;
 const PINNED: &str = "network: lan, allowedHosts: [fab1]";
 
 pub(super) fn apply(lab: &Lab) -> Result<()> {
@@ -24,13 +23,8 @@ pub(super) fn apply(lab: &Lab) -> Result<()> {
         ),
         (document("Endpoint", "shop", "e0", PINNED), "spec.allowedHosts"),
         (
-            document(
-                "FloatingIP",
-                "shop",
-                "f",
-                "gateway: out, address: 203.0.113.17, endpoint: e0",
-            ),
-            "floating IPs",
+            document("Gateway", "shop", "out", "router: core, mode: host"),
+            "gateways",
         ),
         (
             document("Domain", "shop", "shop", "encapsulation: geneve"),

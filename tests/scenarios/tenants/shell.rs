@@ -9,6 +9,9 @@ use fabric_tests::netns::{command, run};
 use serde_json::Value;
 use tempfile::TempDir;
 
+/// The exit code of a forbidden request.
+pub(super) const DENIED: i32 = 77;
+
 pub(super) struct Shell<'a> {
     lab: &'a Lab,
     api: String,

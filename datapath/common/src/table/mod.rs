@@ -17,8 +17,10 @@ pub use output::{
     KERNEL_STRICT, KERNEL_TRACE, PEER_RESOLVED, Peer, Settings, Trace,
 };
 pub use policy::{
-    ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ANY, DOMAIN_ALLOW, Domain, Function, Groups, ICMP_OF_FAMILY, MemberKey,
-    PREFIX4, PREFIX6, Rule,
+    ACTION_ALLOW, ACTION_AUDIT, ACTION_DENY, ACTION_REJECT, ANY, DOMAIN_ALLOW, DOMAIN_SECOND_IDENTITY, Domain,
+    Function, GROUPS_END, GroupList, Groups, GroupsKey, ICMP_OF_FAMILY, IndexedRule, MemberKey, PREFIX4, PREFIX6,
+    PrefixPeer, RULE_LAST, RULE_PORT_LISTS, Rule, RuleKey, SERVICE_ANY, SIDE_PEER, SIDE_SUBJECT, UNKNOWN_PORT,
+    prefix_family, service,
 };
 pub use route::{Hop, ROUTE_BLACKHOLE, ROUTE_CONNECTED, ROUTE_GATEWAY, ROUTE_VIA, Route, RouteKey};
 pub use switch::{

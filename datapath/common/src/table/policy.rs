@@ -3,7 +3,7 @@
 use super::Address;
 
 layouts! {
-    /// Key of `HOPS`, `RULES` and `FLOODS`.
+    /// Key of `HOPS`, `FLOODS` and `AUDITS`.
     MemberKey {
         /// The set's ID. Sets are immutable: a change replaces the whole set.
         set: u32,
@@ -29,6 +29,8 @@ layouts! {
         chain_flow: u32,
         /// The functions for every packet, encoded like `chain_flow`.
         chain_packet: u32,
+        /// 1 plus the most established connections that it may have on this host, or 0 without a quota.
+        connections: u32,
     }
 
     /// Value of `FUNCTIONS` (key: slot of `CHAIN`): a third-party function.
@@ -45,7 +47,51 @@ layouts! {
         name: [u8; 64],
     }
 
+    /// Key of `GROUPS`.
+    GroupsKey {
+        /// The rule set.
+        set: u32,
+        /// `SIDE_SUBJECT` or `SIDE_PEER`.
+        side: u16,
+        /// The position of this [`GroupList`] among those of the identity, from 0.
+        chunk: u16,
+        /// An endpoint's identity, or 0 for whatever is no endpoint.
+        identity: u64,
+    }
+
+    /// Key of `RULES`. All fields but the last name a list of rules in evaluation order.
+    RuleKey {
+        /// The rule set.
+        set: u32,
+        /// `Rule::subject`.
+        subject: u32,
+        /// `Rule::peer`, or `PrefixPeer::peer` for a prefix.
+        peer: u32,
+        /// `SERVICE_ANY`, or a result of [`service`].
+        service: u32,
+        /// The position in the list, from 0.
+        position: u32,
+    }
+
     /// Value of `RULES`.
+    IndexedRule {
+        /// The rule. The key has already matched its subject and peer.
+        rule: Rule,
+        /// Its position among all rules of its direction.
+        index: u32,
+        /// `RULE_*`.
+        flags: u32,
+    }
+
+    /// Value of `RULE_PREFIXES`. The key has the rule set in place of a router, and [`prefix_family`] as its family.
+    PrefixPeer {
+        /// The `RuleKey::peer` of the rules for this prefix.
+        peer: u32,
+        /// The length of the key, so that the search can continue with shorter prefixes.
+        length: u32,
+    }
+
+    /// A policy rule.
     Rule {
         /// The policy's position in the order of evaluation.
         policy: u32,
@@ -74,8 +120,42 @@ layouts! {
 
 /// `Domain::flags`: the default policy is allow.
 pub const DOMAIN_ALLOW: u32 = 1;
-/// A bit set of selector groups: group `g` is bit `g % 64` of word `g / 64`.
+/// `Domain::flags`: the second word of [`Groups`] is the valid one.
+pub const DOMAIN_SECOND_IDENTITY: u32 = 2;
+/// An endpoint's identity, which `GROUPS` maps to its selector groups. It stands in each of the first two words, and the
+/// domain says which one is valid, so that the identities of many endpoints can change at the same instant.
 pub type Groups = [u64; 4];
+/// Value of `GROUPS`: the subjects or peers of the rules that can match an identity, up to [`GROUPS_END`].
+pub type GroupList = [u16; 16];
+/// Follows the last member of a [`GroupList`].
+pub const GROUPS_END: u16 = 0xfffc;
+/// `GroupsKey::side`: the local end of a connection.
+pub const SIDE_SUBJECT: u16 = 0;
+/// `GroupsKey::side`: the other end.
+pub const SIDE_PEER: u16 = 1;
+/// `RuleKey::service` of the list that every packet must search.
+pub const SERVICE_ANY: u32 = 0;
+/// `IndexedRule::flags`: it is the last of its list.
+pub const RULE_LAST: u32 = 1;
+/// `IndexedRule::flags`: the same subject and peer have further lists for single ports.
+pub const RULE_PORT_LISTS: u32 = 2;
+/// The port of a fragment that overtook its first one.
+pub const UNKNOWN_PORT: u32 = u32::MAX;
+
+/// The `RuleKey::service` of the rules for one port, which may be [`UNKNOWN_PORT`].
+#[must_use]
+#[inline(always)]
+pub const fn service(protocol: u32, port: u32) -> u32 {
+    1 << 31 | protocol << 17 | port & 0x1_ffff
+}
+
+/// The family in a key of `RULE_PREFIXES`. It includes the rules' subject.
+#[must_use]
+#[inline(always)]
+pub const fn prefix_family(subject: u32, v4: bool) -> [u8; 4] {
+    (subject << 8 | if v4 { 4 } else { 6 }).to_be_bytes()
+}
+
 /// The wildcard for `Rule::subject`, `Rule::peer` and `Rule::protocol`.
 pub const ANY: u16 = 0xffff;
 /// `Rule::peer`: an IPv4 prefix.
@@ -90,3 +170,5 @@ pub const ACTION_ALLOW: u16 = 1;
 pub const ACTION_DENY: u16 = 2;
 /// `Rule::action`: only count the packet.
 pub const ACTION_AUDIT: u16 = 3;
+/// `Rule::action`: deny the connection, and tell its sender.
+pub const ACTION_REJECT: u16 = 4;

@@ -45,7 +45,7 @@ layouts! {
         slot: u32,
         /// Zero.
         zero: u32,
-        /// One bit for each selector of the domain's rules that the endpoint matches.
+        /// The endpoint's identity.
         groups: Groups,
     }
 
@@ -109,7 +109,7 @@ layouts! {
         endpoint: u32,
         /// Zero.
         zero: u32,
-        /// The selector groups of a port's endpoint; else none.
+        /// The identity of a port's endpoint; else 0.
         groups: Groups,
     }
 }

@@ -2,7 +2,7 @@
 
 use datapath_common::entropy::Entropy;
 use datapath_common::observe::Matches;
-use datapath_common::{Address, Groups, Port};
+use datapath_common::{Address, GroupList, Port, RuleKey};
 
 /// For whom a drop is counted.
 #[derive(Clone, Copy)]
@@ -68,12 +68,23 @@ pub const FRAME_OFFSET_MAX: usize = 0x1ff;
 /// Words of `skb->cb`.
 pub const WORDS: usize = 5;
 
-/// A list of rules being walked. It lies in the walk's map value: what the verifier does not see, it need not follow.
+/// A position in the groups of one end of a connection.
+#[repr(C)]
+pub struct GroupCursor {
+    pub identity: u64,
+    /// A copy of the chunk that holds the last group read.
+    pub chunk: GroupList,
+    /// How many groups were read.
+    pub position: u32,
+}
+
+/// The state of a search for the deciding rule. It lies in a map value, whose content the verifier does not track.
 #[repr(C)]
 pub struct Evaluation {
-    /// Groups of the local and of the far end, and the far end's address.
-    pub local: Groups,
-    pub far: Groups,
+    /// The local and the far end.
+    pub subjects: GroupCursor,
+    pub peers: GroupCursor,
+    /// The far end's address.
     pub address: Address,
     pub v4: bool,
     pub protocol: u32,
@@ -83,15 +94,34 @@ pub struct Evaluation {
     pub length: u32,
     /// The domain's sets, and their deciding rules.
     pub matches: Matches,
-    /// The set being evaluated, and its last matching rule.
-    pub set: u32,
+    /// The next rule to read, if `in_list` is set.
+    pub key: RuleKey,
+    pub in_list: bool,
+    /// This pass has met a matching audit rule; the current pass repeats it to count such rules.
+    pub audited: bool,
+    pub counting: bool,
+    /// The longest prefix that remains to be searched, or 0.
+    pub prefix_length: u32,
+    /// The first index that this pass considers.
+    pub from: u32,
+    /// The lowest index that has matched in this pass, and that rule's fields.
     pub index: u32,
-    /// The policy that is being asked, which of its versions has spoken last (from 1), and how many allow.
+    pub found: FoundRule,
+    /// The policy whose rule has allowed last, that rule's version, and how many of its versions allow.
     pub policy: u32,
     pub version: u32,
     pub allowed: u32,
     /// What was decided.
     pub verdict: u32,
+}
+
+/// The fields of a matching rule that the verdict depends on.
+#[repr(C)]
+pub struct FoundRule {
+    pub policy: u32,
+    pub version: u32,
+    pub versions: u32,
+    pub action: u32,
 }
 
 /// What a chain needs to know of a packet, and what is left to do with it.

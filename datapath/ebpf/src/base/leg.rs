@@ -35,6 +35,8 @@ pub struct Leg {
     pub slot: u32,
     /// The domain whose function used this CPU's context last.
     pub context_domain: u32,
+    /// The ID of the step whose drop is being sampled, or 0.
+    pub dropped_by: u32,
     /// When the step was called, or 0 if it is not timed.
     pub started: u64,
     /// `state` is in `STEP_FLOWS`.

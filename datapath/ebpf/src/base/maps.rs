@@ -12,15 +12,15 @@ use datapath_common::nat::{
     BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
     Translation,
 };
-use datapath_common::observe::{Sample, SampleKey};
+use datapath_common::observe::{BlockedName, Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
 use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
 use datapath_common::{
     Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
-    Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, Hop, LimitKey, MemberKey, Neighbour,
-    NeighbourKey, Peer, Port, PrefixKey, Route, RouteKey, Rule, SLOTS, STAGE_SLOTS, STATION_SLOTS, Segment, Settings,
-    Station, StationKey, Trace,
+    Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, GroupList, GroupsKey, Hop, IndexedRule,
+    LimitKey, MemberKey, Neighbour, NeighbourKey, Peer, Port, PrefixKey, PrefixPeer, Route, RouteKey, RuleKey, SLOTS,
+    STAGE_SLOTS, STATION_SLOTS, Segment, Settings, Station, StationKey, Trace,
 };
 
 use super::entry::Copies;
@@ -28,11 +28,11 @@ use super::walk::Walk;
 
 /// Who sends: ifindex → port.
 #[map]
-pub static PORTS: HashMap<u32, Port> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+pub static PORTS: HashMap<u32, Port> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 
 /// Where a frame goes, and may come from.
 #[map]
-pub static STATIONS: HashMap<StationKey, Station> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
+pub static STATIONS: HashMap<StationKey, Station> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
 
 /// Whose an address is.
 #[map]
@@ -40,7 +40,7 @@ pub static NEIGHBOURS: HashMap<NeighbourKey, Neighbour> = HashMap::with_max_entr
 
 /// Whose an address is that nobody answers for.
 #[map]
-pub static PREFIXES: LpmTrie<PrefixKey, Neighbour> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static PREFIXES: LpmTrie<PrefixKey, Neighbour> = LpmTrie::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 
 /// The tunnels: peer number → peer. Without an interface there is no way, and without a remote address no peer.
 #[map]
@@ -52,61 +52,67 @@ pub static VTEPS: HashMap<Address, u32> = HashMap::with_max_entries(8192, BPF_F_
 
 /// What a VNI is.
 #[map]
-pub static SEGMENTS: HashMap<u32, Segment> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static SEGMENTS: HashMap<u32, Segment> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 
 /// What a domain does with connections.
 #[map]
 pub static DOMAINS: HashMap<u32, Domain> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 
-/// Sets of rules.
+/// Identity → the subjects or peers that match it.
 #[map]
-pub static RULES: HashMap<MemberKey, Rule> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
+pub static GROUPS: HashMap<GroupsKey, GroupList> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+/// The rules whose subjects match a local endpoint, in lists by subject, peer and port.
+#[map]
+pub static RULES: HashMap<RuleKey, IndexedRule> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+/// The prefixes of these rules, by subject.
+#[map]
+pub static RULE_PREFIXES: LpmTrie<RouteKey, PrefixPeer> = LpmTrie::with_max_entries(524_288, BPF_F_NO_PREALLOC);
 
 /// Where a router sends what a prefix matches.
 #[map]
-pub static ROUTES: LpmTrie<RouteKey, Route> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static ROUTES: LpmTrie<RouteKey, Route> = LpmTrie::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 
 /// Sets of next hops.
 #[map]
-pub static HOPS: HashMap<MemberKey, Hop> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static HOPS: HashMap<MemberKey, Hop> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 
 /// Sets of who gets group frames.
 #[map]
-pub static FLOODS: HashMap<MemberKey, FloodTarget> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static FLOODS: HashMap<MemberKey, FloodTarget> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
 
 /// VNI → its router's gateway.
 #[map]
-pub static GATEWAYS: HashMap<u32, Gateway> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+pub static GATEWAYS: HashMap<u32, Gateway> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 /// Active nodes and next hops of gateways.
 #[map]
 pub static UPLINKS: HashMap<u64, Uplink> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
 /// External addresses.
 #[map]
-pub static EXTERNALS: LpmTrie<RouteKey, External> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static EXTERNALS: LpmTrie<RouteKey, External> = LpmTrie::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 /// The host's routes, and the nodes' addresses.
 #[map]
 pub static HOST_ROUTES: LpmTrie<RouteKey, HostRoute> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 /// Inner address → floating IP.
 #[map]
-pub static FLOATING: HashMap<NatKey, Address> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+pub static FLOATING: HashMap<NatKey, Address> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 /// SNAT ports of local endpoints.
 #[map]
-pub static PORT_BLOCKS: HashMap<BlockKey, PortBlock> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+pub static PORT_BLOCKS: HashMap<BlockKey, PortBlock> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 /// On gateway nodes: port block → its station.
 #[map]
-pub static PORT_OWNERS: HashMap<NatKey, StationKey> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static PORT_OWNERS: HashMap<NatKey, StationKey> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
 /// Load balancers.
 #[map]
-pub static SERVICES: HashMap<NatKey, Service> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+pub static SERVICES: HashMap<NatKey, Service> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 /// Their Maglev tables and backends.
 #[map]
-pub static POOLS: HashMap<PoolKey, Chunk> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static POOLS: HashMap<PoolKey, Chunk> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
 /// Addresses of local endpoints behind a gateway.
 #[map]
-pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 /// On gateway nodes: the peers that may know a connection to a load balancer, in the order in which they are asked.
 #[map]
-pub static SEARCH_HOSTS: HashMap<NatKey, u32> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static SEARCH_HOSTS: HashMap<NatKey, u32> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 /// Domain → its ports in mode `host`. `HOST_DOMAIN` has an entry while any domain has one.
 #[map]
 pub static HOST_SHARES: HashMap<u32, HostShare> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
@@ -135,7 +141,7 @@ pub static FUNCTIONS: HashMap<u32, Function> = HashMap::with_max_entries(CHAIN_S
 
 /// Endpoint → the steps of its chains.
 #[map]
-pub static STEP_BINDINGS: HashMap<u32, Binding> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+pub static STEP_BINDINGS: HashMap<u32, Binding> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 /// A list does not change while it is in use.
 #[map]
 pub static STEP_LISTS: Array<StepList> = Array::with_max_entries(STEP_SLOTS, 0);
@@ -154,6 +160,9 @@ pub static STEP_FLOWS: HashMap<StepKey, StepFlow> = HashMap::with_max_entries(CO
 /// Their state of all other connections.
 #[map]
 pub static STEP_HALF_OPEN: LruHashMap<StepKey, StepFlow> = LruHashMap::with_max_entries(16_384, 0);
+/// The state that a domain added above `LIMIT_STEP_STATE`. It evicts only other such state.
+#[map]
+pub static STEP_CROWDED: LruHashMap<StepKey, StepFlow> = LruHashMap::with_max_entries(16_384, 0);
 /// What appliances may return. Each steered packet restores its entry, so eviction is harmless.
 #[map]
 pub static STEERED: LruHashMap<StepKey, Steered> = LruHashMap::with_max_entries(16_384, 0);
@@ -183,6 +192,9 @@ pub static TRANSLATIONS: HashMap<ConnectionKey, Translation> =
 /// All other translations.
 #[map]
 pub static NAT_HALF_OPEN: LruHashMap<ConnectionKey, Translation> = LruHashMap::with_max_entries(65_536, 0);
+/// Those that a sender wrote above `LIMIT_TRANSLATIONS`, where they evict only each other.
+#[map]
+pub static NAT_CROWDED: LruHashMap<ConnectionKey, Translation> = LruHashMap::with_max_entries(65_536, 0);
 /// Backends and SNAT ports to choose again.
 #[map]
 pub static CHOICES: LruHashMap<ConnectionKey, Choice> = LruHashMap::with_max_entries(65_536, 0);
@@ -231,6 +243,9 @@ pub static DROPS: PerCpuHashMap<DropKey, Count> = PerCpuHashMap::with_max_entrie
 /// Recent drops with their tuples.
 #[map]
 pub static DROP_SAMPLES: LruHashMap<SampleKey, Sample> = LruHashMap::with_max_entries(8192, 0);
+/// The names that functions have reported for some of them.
+#[map]
+pub static BLOCKED_NAMES: LruHashMap<SampleKey, BlockedName> = LruHashMap::with_max_entries(8192, 0);
 /// The tuples of live traces → how many more entries each may add to `TRACED`.
 #[map]
 pub static TRACE_FILTERS: HashMap<ConnectionKey, u32> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);

@@ -120,6 +120,8 @@ pub const ANSWER_NONE: u32 = 0;
 pub const ANSWER_ECHO: u32 = 1 << 16;
 /// `Walk::answer`: a TCP reset.
 pub const ANSWER_RESET: u32 = 2 << 16;
+/// `Walk::answer`: the daemon answers a rejected packet.
+pub const ANSWER_REJECT: u32 = 3 << 16;
 
 /// What is known of an IP packet. Offsets count from the start of the frame.
 #[derive(Clone, Copy)]

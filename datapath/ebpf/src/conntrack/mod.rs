@@ -9,6 +9,7 @@ pub(crate) mod fragment;
 pub(crate) mod limit;
 pub(crate) mod policy;
 pub(crate) mod quota;
+mod rules;
 #[expect(clippy::unnecessary_cast, reason = "the file predates the check")]
 pub(crate) mod seal;
 pub(crate) mod tracking;

@@ -3,7 +3,7 @@
 
 use datapath_common::connection::{ACK, RST, SYN, State, TFTP_PORT};
 use datapath_common::nat::TRANSLATION_REPLY;
-use datapath_common::{CROWD, FLOW_REPLY, Reason};
+use datapath_common::{CROWD, Connection, FLOW_REPLY, Reason, UNKNOWN_PORT};
 
 use super::connection::{Share, find, forget, keep, name, refresh, reverse, turn};
 use super::policy::{self, Ends, Opinion};
@@ -12,7 +12,7 @@ use crate::base::entry;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
 use crate::base::maps::CONNECTIONS;
-use crate::base::walk::{IP_EARLY, IP_LATER, Walk};
+use crate::base::walk::{ANSWER_REJECT, IP_EARLY, IP_LATER, Walk};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
 
@@ -74,7 +74,9 @@ fn found(walk: &mut Walk) -> bool {
 /// Records the entry that was copied last.
 #[inline(always)]
 fn record(walk: &mut Walk) -> bool {
-    let Some(entry) = entry::said() else {
+    // Only ICMP errors may use the entry that a rejected datagram has left.
+    let is_rejected = |it: &Connection| it.state == State::Closed as u32 && walk.tuple.protocol != protocol::TCP.into();
+    let Some(entry) = entry::said().filter(|it| !is_rejected(it)) else {
         return false;
     };
     walk.tracked.state = entry.state;
@@ -99,18 +101,28 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
     }
     let mut opinion = evaluate(walk, tunnel, here);
     // Looking for a request only after a denial keeps ordinary connections cheap.
-    if opinion == Opinion::Denied && !open && !walk.tracked.reply && expectation::matches(walk) {
+    let is_denied = matches!(opinion, Opinion::Denied | Opinion::Rejected);
+    if is_denied && !open && !walk.tracked.reply && expectation::matches(walk) {
         opinion = evaluate(walk, tunnel, here);
     }
     match opinion {
+        Opinion::Allowed if !open && quota::is_exhausted(walk.owner.domain) => Err(Reason::ConnectionQuota),
         Opinion::Allowed => Ok(()),
-        Opinion::Denied if open => {
-            // If a denied connection expired, a packet in the other direction could open a new one, and the denied
-            // packets would pass as its replies.
-            refresh(walk);
+        // The daemon answers a remote sender with a RST from the local endpoint.
+        Opinion::Rejected if open && !tunnel && walk.ip.tcp & RST != 0 => Ok(()),
+        Opinion::Denied | Opinion::Rejected => {
+            if open {
+                // If a denied connection expired, a packet in the other direction could open a new one, and the denied
+                // packets would pass as its replies.
+                refresh(walk);
+            }
+            if opinion == Opinion::Rejected && walk.ip.tcp & RST == 0 && !walk.ip.is(IP_LATER) {
+                walk.answer = ANSWER_REJECT;
+            }
             Err(Reason::Policy)
         }
-        Opinion::Denied | Opinion::Unknown => Err(Reason::Policy),
+        Opinion::Limited => Err(Reason::RateLimit),
+        Opinion::Unknown => Err(Reason::Policy),
     }
 }
 
@@ -136,7 +148,7 @@ fn evaluate(walk: &mut Walk, tunnel: bool, here: bool) -> Opinion {
 pub fn authorize_early(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason> {
     name(walk);
     for reply in [false, true] {
-        if policy::ask(walk, policy::UNKNOWN_PORT, reply, ends(reply, tunnel, here)) == Opinion::Allowed {
+        if policy::ask(walk, UNKNOWN_PORT, reply, ends(reply, tunnel, here)) == Opinion::Allowed {
             return Ok(());
         }
         reverse(&mut walk.tuple);

@@ -1,14 +1,16 @@
 //! The steps' per-flow state. It cannot be evicted while its connection cannot.
 
+use aya_ebpf::helpers::bpf_ktime_get_ns;
 use datapath_common::step::Step;
-use datapath_common::{Address, FLOW_EDGE};
+use datapath_common::{Address, FLOW_EDGE, LIMIT_STEP_STATE};
 
 use crate::base::entry::copied;
 use crate::base::leg::Leg;
-use crate::base::maps::{CONNECTIONS, STEP_FLOWS, STEP_HALF_OPEN};
+use crate::base::maps::{CONNECTIONS, STEP_CROWDED, STEP_FLOWS, STEP_HALF_OPEN};
 use crate::base::walk::Walk;
 use crate::base::words::{clear, copy};
 use crate::conntrack::connection::echo;
+use crate::conntrack::limit;
 use crate::parse::transport::is_icmp;
 
 /// Sets the key's tuple to the one that the endpoint sees: before translation if it sends the packet, after it otherwise.
@@ -35,7 +37,10 @@ pub fn name(walk: &mut Walk, outgoing: bool) {
 pub fn load(leg: &mut Leg, step: &Step) -> bool {
     leg.key.step = step.id;
     leg.permanent = copied(&STEP_FLOWS, &leg.key, &raw mut leg.state).is_some();
-    if leg.permanent || copied(&STEP_HALF_OPEN, &leg.key, &raw mut leg.state).is_some() {
+    if leg.permanent
+        || copied(&STEP_HALF_OPEN, &leg.key, &raw mut leg.state).is_some()
+        || copied(&STEP_CROWDED, &leg.key, &raw mut leg.state).is_some()
+    {
         return true;
     }
     clear(&mut leg.state);
@@ -46,9 +51,17 @@ pub fn load(leg: &mut Leg, step: &Step) -> bool {
 #[inline(never)]
 pub fn store(leg: &mut Leg) {
     leg.permanent = leg.permanent && STEP_FLOWS.insert(&leg.key, &leg.state, 0).is_ok();
-    if !leg.permanent {
-        let _ = STEP_HALF_OPEN.insert(&leg.key, &leg.state, 0);
+    if leg.permanent {
+        return;
     }
+    // SAFETY: the helper has no preconditions.
+    let now = unsafe { bpf_ktime_get_ns() };
+    let _ = if STEP_HALF_OPEN.get_ptr(&leg.key).is_some() || limit::take(leg.key.tuple.domain, LIMIT_STEP_STATE, now) {
+        let _ = STEP_CROWDED.remove(&leg.key);
+        STEP_HALF_OPEN.insert(&leg.key, &leg.state, 0)
+    } else {
+        STEP_CROWDED.insert(&leg.key, &leg.state, 0)
+    };
 }
 
 /// Resets the state of a new connection, and keeps it in the same kind of table as the conntrack entry.
@@ -65,6 +78,7 @@ pub fn follow_connection(walk: &mut Walk, step: &Step, opens: bool) {
     copy(&mut leg.state.connection, &walk.tuple);
     store(leg);
     let _ = if leg.permanent {
+        let _ = STEP_CROWDED.remove(&leg.key);
         STEP_HALF_OPEN.remove(&leg.key)
     } else {
         STEP_FLOWS.remove(&leg.key)

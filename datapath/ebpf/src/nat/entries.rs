@@ -1,15 +1,16 @@
 //! The translation maps: one entry for each direction of a connection.
 
 use aya_ebpf::bindings::BPF_NOEXIST;
-use datapath_common::ConnectionKey;
+use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::{State, TFTP_PORT, elapsed};
 use datapath_common::nat::{TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_TFTP, Translation};
+use datapath_common::{ConnectionKey, LIMIT_TRANSLATIONS};
 
 use crate::base::entry;
-use crate::base::maps::{CONNECTIONS, NAT_HALF_OPEN, TRANSLATIONS};
+use crate::base::maps::{CONNECTIONS, NAT_CROWDED, NAT_HALF_OPEN, TRANSLATIONS};
 use crate::base::walk::Walk;
 use crate::base::words::{copy, equal};
-use crate::conntrack::connection;
+use crate::conntrack::{connection, limit, quota};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Found {
@@ -66,11 +67,7 @@ pub fn derive_tftp(walk: &mut Walk) -> Found {
     nat.opposite.flags |= TRANSLATION_TFTP;
     nat.permanent = false;
     // The client's socket may have another connection to that port.
-    if NAT_HALF_OPEN
-        .insert(&nat.entry.opposite, &nat.opposite, BPF_NOEXIST.into())
-        .is_ok()
-        && NAT_HALF_OPEN.insert(&nat.key, &nat.entry, 0).is_ok()
-    {
+    if put_new(&nat.entry.opposite, &nat.opposite, false) && put(&nat.key, &nat.entry, false) {
         Found::Open
     } else {
         Found::Missing
@@ -93,7 +90,43 @@ fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {
     if entry::copied(&TRANSLATIONS, key, into).is_some() {
         return Some(true);
     }
-    entry::copied(&NAT_HALF_OPEN, key, into).map(|_| false)
+    (entry::copied(&NAT_HALF_OPEN, key, into).is_some() || entry::copied(&NAT_CROWDED, key, into).is_some())
+        .then_some(false)
+}
+
+/// Whether the packet's sender writes translations too fast to share `NAT_HALF_OPEN` with the others.
+#[inline(never)]
+fn is_crowded(walk: &Walk) -> bool {
+    !limit::take(quota::sender(walk), LIMIT_TRANSLATIONS, walk.nanoseconds)
+}
+
+type Lru = &'static LruHashMap<ConnectionKey, Translation>;
+
+/// Writes an entry to one of the LRU maps, and removes it from the other.
+#[inline(never)]
+fn put(key: &ConnectionKey, entry: &Translation, crowded: bool) -> bool {
+    let write = |map: Lru, other: Lru| map.insert(key, entry, 0).inspect(|()| _ = other.remove(key)).is_ok();
+    if crowded {
+        write(&NAT_CROWDED, &NAT_HALF_OPEN)
+    } else {
+        write(&NAT_HALF_OPEN, &NAT_CROWDED)
+    }
+}
+
+/// Writes an entry, unless an LRU map has its key. Two CPUs that write it to different maps may both fail.
+#[inline(never)]
+fn put_new(key: &ConnectionKey, entry: &Translation, crowded: bool) -> bool {
+    let write = |map: Lru, other: Lru| {
+        if map.insert(key, entry, BPF_NOEXIST.into()).is_err() {
+            return false;
+        }
+        other.get_ptr(key).inspect(|_| _ = map.remove(key)).is_none()
+    };
+    if crowded {
+        write(&NAT_CROWDED, &NAT_HALF_OPEN)
+    } else {
+        write(&NAT_HALF_OPEN, &NAT_CROWDED)
+    }
 }
 
 /// Removes an entry, which makes its opposite stale.
@@ -101,14 +134,16 @@ fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {
 pub fn remove(key: &ConnectionKey) {
     let _ = TRANSLATIONS.remove(key);
     let _ = NAT_HALF_OPEN.remove(key);
+    let _ = NAT_CROWDED.remove(key);
 }
 
 /// Removes the entry that [`find`] found, and leaves its opposite for the packets that are under way.
 #[inline(never)]
 pub fn retire(walk: &mut Walk) {
+    let crowded = is_crowded(walk);
     let nat = &mut walk.nat;
     (nat.opposite.flags, nat.opposite.created) = (nat.opposite.flags | TRANSLATION_ORPHAN, walk.now);
-    let _ = NAT_HALF_OPEN.insert(&nat.entry.opposite, &nat.opposite, 0);
+    put(&nat.entry.opposite, &nat.opposite, crowded);
     let _ = TRANSLATIONS.remove(&nat.entry.opposite);
     remove(&nat.key);
 }
@@ -116,6 +151,7 @@ pub fn retire(walk: &mut Walk) {
 /// Creates both entries, unless another CPU has taken the reply tuple `Nat::key`.
 #[inline(never)]
 pub fn reserve(walk: &mut Walk) -> bool {
+    let crowded = is_crowded(walk);
     let nat = &mut walk.nat;
     let (entry, opposite) = (&mut nat.entry, &mut nat.opposite);
     (entry.domain, entry.vni, entry.created) = (walk.owner.domain, walk.source_vni, walk.now);
@@ -125,10 +161,7 @@ pub fn reserve(walk: &mut Walk) -> bool {
     copy(&mut entry.opposite, &nat.key);
     copy(&mut opposite.opposite, &nat.subject);
     nat.permanent = false;
-    nat.stateful = NAT_HALF_OPEN
-        .insert(&nat.key, &nat.opposite, BPF_NOEXIST.into())
-        .is_ok()
-        && NAT_HALF_OPEN.insert(&nat.subject, &nat.entry, 0).is_ok();
+    nat.stateful = put_new(&nat.key, &nat.opposite, crowded) && put(&nat.subject, &nat.entry, crowded);
     nat.stateful
 }
 
@@ -146,8 +179,9 @@ pub fn follow_connection(walk: &Walk) {
             let _ = TRANSLATIONS.insert(&entry.opposite, opposite, 0);
         }
         (true, false) => {
-            let _ = NAT_HALF_OPEN.insert(&opposite.opposite, entry, 0);
-            let _ = NAT_HALF_OPEN.insert(&entry.opposite, opposite, 0);
+            let crowded = is_crowded(walk);
+            put(&opposite.opposite, entry, crowded);
+            put(&entry.opposite, opposite, crowded);
             let _ = TRANSLATIONS.remove(&opposite.opposite);
             let _ = TRANSLATIONS.remove(&entry.opposite);
         }

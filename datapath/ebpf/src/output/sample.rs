@@ -95,6 +95,9 @@ pub fn count(entry: *mut Sample, walk: &Walk, length: u32) {
     if walk.sample_key.outcome == Reason::Policy as u32 {
         copy(&mut entry.rules, &walk.evaluation.matches);
     }
+    if walk.sample_key.outcome == Reason::Function as u32 || walk.sample_key.outcome == Reason::FunctionFailed as u32 {
+        entry.step = walk.leg.dropped_by;
+    }
 }
 
 /// Nanoseconds of the monotonic clock.

@@ -2,12 +2,12 @@
 
 use aya_ebpf::programs::TcContext;
 use datapath_common::observe::OUTCOME_LOCAL;
-use datapath_common::{Reason, SLOT_CHAIN, SLOT_FLOOD, SLOT_RESET, SLOT_ROUTER};
+use datapath_common::{Reason, SLOT_CHAIN, SLOT_FLOOD, SLOT_REJECT, SLOT_RESET, SLOT_ROUTER};
 
 use super::chain;
 use crate::base::tail_call;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
-use crate::base::walk::{ANSWER_NONE, ANSWER_RESET, Walk};
+use crate::base::walk::{ANSWER_NONE, ANSWER_REJECT, ANSWER_RESET, Walk};
 use crate::conntrack::events;
 use crate::output::drop::{self, action};
 use crate::output::sample;
@@ -44,6 +44,8 @@ pub fn finish(ctx: &TcContext, walk: &mut Walk, result: Result<Verdict, Reason>,
     let action = action(result, walk.owner, length);
     if walk.answer == ANSWER_RESET {
         tail_call::call(ctx, SLOT_RESET);
+    } else if walk.answer == ANSWER_REJECT {
+        tail_call::call(ctx, SLOT_REJECT);
     } else if walk.answer != ANSWER_NONE {
         tail_call::call(ctx, SLOT_ROUTER);
         if unanswered {

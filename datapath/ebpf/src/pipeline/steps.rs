@@ -1,26 +1,27 @@
 //! Runs one leg of a chain on the frame as its endpoint sends or receives it.
 
+use core::mem::offset_of;
+
 use aya_ebpf::bindings::{__sk_buff, BPF_F_INGRESS};
 use aya_ebpf::helpers::generated::bpf_clone_redirect;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::abi::{Context, DONE, DROP, MIRROR, NEXT, REPLY};
-use datapath_common::observe::{OUTCOME_APPLIANCE, OUTCOME_DELIVER};
+use datapath_common::abi::{BLOCKED_NAME, Context, DONE, DROP, Edit, MIRROR, NEXT, REPLY};
+use datapath_common::observe::{BlockedName, OUTCOME_APPLIANCE, OUTCOME_DELIVER};
 use datapath_common::punt::KIND_DNS;
 use datapath_common::step::{
     LEG_PENDING, MARK_MIRROR, MARK_RESUME, STEP_APPLIANCE, STEP_OPEN, STEP_STATEFUL, STEPS_MAX, Step, StepCounts,
 };
-use datapath_common::{Reason, SLOT_EMIT, SLOT_FLOOD};
+use datapath_common::{LIMIT_NAMES, Reason, SLOT_EMIT, SLOT_FLOOD};
 
 use crate::base::leg::{DELIVER, EMIT, FLOOD, STEP};
-use crate::base::maps::{SETTINGS, STEP_COUNTS, STEP_PROGRAMS};
+use crate::base::maps::{BLOCKED_NAMES, SETTINGS, STEP_COUNTS, STEP_PROGRAMS};
 use crate::base::packet::Packet;
 use crate::base::tail_call;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
 use crate::base::words::{copy_long, equal};
-use crate::conntrack::events;
-use crate::conntrack::flow;
+use crate::conntrack::{events, flow, limit};
 use crate::function::{appliance, budget, call, context, edit, legs, reply, state, transit};
 use crate::local::service;
 use crate::output::drop::{self, action};
@@ -38,6 +39,7 @@ pub fn steps(ctx: TcContext) -> i32 {
     let Some(walk) = Walk::resume() else { return TC_ACT_SHOT };
     let result = try_steps(&mut packet, walk);
     events::sample_drop(&result, length);
+    walk.leg.dropped_by = 0;
     action(result, walk.owner, length)
 }
 
@@ -69,6 +71,7 @@ fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             transit::enter(packet, walk, STEP)
         }
         (REPLY, then) => {
+            record_blocked_name(walk, context);
             events::sample_drop(&Err(Reason::Function), walk.leg.headers.length);
             if matches!(then, EMIT | DELIVER) && reply::resets_destination(&walk.leg.headers) {
                 reply::build(packet, walk, context, false).map_err(|_| Reason::Function)?;
@@ -86,8 +89,28 @@ fn try_steps(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             packet.set_mark(MARK_RESUME | walk.leg.slot);
             kernel::receive(walk.flow.target)
         }
-        (DROP, _) => Err(Reason::Function),
+        (DROP, _) => {
+            record_blocked_name(walk, context);
+            Err(Reason::Function)
+        }
         _ => Err(Reason::FunctionFailed),
+    }
+}
+
+/// Stores the name that the function has reported, under the key of the drop's sample.
+#[inline(never)]
+fn record_blocked_name(walk: &mut Walk, context: &Context) {
+    let is_reported = context.edit_count == 0 && context.edits[0].offset == BLOCKED_NAME;
+    if is_reported && limit::take(walk.owner.endpoint, LIMIT_NAMES, sample::now()) {
+        sample::prepare(walk, walk.owner.domain, Reason::Function as u32);
+        const { assert!(offset_of!(Edit, bytes) + size_of::<BlockedName>() <= size_of::<[Edit; 4]>()) };
+        // SAFETY: the name lies within the edits, as asserted.
+        let name = unsafe {
+            &*(&raw const context.edits)
+                .byte_add(offset_of!(Edit, bytes))
+                .cast::<BlockedName>()
+        };
+        let _ = BLOCKED_NAMES.insert(&walk.sample_key, name, 0);
     }
 }
 
@@ -117,6 +140,7 @@ fn run(packet: &mut Packet, walk: &mut Walk, context: &mut Context) -> u32 {
             counts.failures += u64::from(outcome == FAILED);
             if outcome != FAILED || step.flags & STEP_OPEN == 0 {
                 counts.drops += 1;
+                walk.leg.dropped_by = step.id;
                 return outcome;
             }
         }
@@ -150,6 +174,7 @@ fn function(
     }
     copy_long(&mut context.headers, &walk.leg.headers);
     (context.set_dscp, context.edit_count, context.reply_length) = (0, 0, 0);
+    context.edits[0].offset = 0;
     walk.leg.started = budget::start(counts);
     let verdict = invoke(packet.skb(), walk.leg.slot, context);
     if walk.leg.started != 0 {

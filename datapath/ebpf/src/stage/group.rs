@@ -3,7 +3,7 @@
 //! (`overlay::model`); `flood.rs` does what is decided here.
 
 use datapath_common::{
-    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_RATE_SHIFT, Segment,
+    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_RATE_SHIFT, Segment, UNKNOWN_PORT,
 };
 
 use super::switch::target;
@@ -86,7 +86,7 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
 #[inline(always)]
 pub fn rule_port(walk: &Walk) -> u32 {
     if walk.ip.is(IP_EARLY) {
-        policy::UNKNOWN_PORT
+        UNKNOWN_PORT
     } else if is_icmp(walk.key.protocol, walk.ip.v4()) {
         walk.ip.icmp
     } else {

@@ -1,22 +1,33 @@
 //! Writes a domain's gateways and load balancers.
 
+use std::collections::BTreeSet;
+
 use super::Maps;
 use crate::diff::edge::diff;
 use crate::diff::installed::Installed;
+use crate::diff::shares::{Growth, share};
 use crate::error::Error;
-use crate::lower::edge::LocalEdge;
+use crate::lower::edge::{LocalEdge, Pools};
 use crate::lower::maglev;
+use crate::table::registry::Tables;
 
 impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
     pub(crate) fn write_edge(&mut self, edge: &LocalEdge, installed: &mut Installed) -> Result<usize, Error> {
         let own = installed.tables().edge_of(edge.ids.domain);
-        let (wanted, pools) = edge.lower();
-        let operations = diff(&own, &wanted, [edge.ids.domain]);
-        if operations.is_empty() {
+        let (mut wanted, mut pools) = edge.lower();
+        if wanted == own {
             return Ok(0);
         }
         let mut present = installed.tables().pools();
+        let pools_fit = self.restrict_pools(present.len(), &own, &mut wanted, &mut pools);
+        let mut operations = diff(&own, &wanted, [edge.ids.domain]);
+        let growth = Growth {
+            all: installed.tables(),
+            before: &own,
+            after: &wanted,
+        };
+        let fits = growth.restrict(&self.capacities(), || own.sizes(), &mut operations);
         let written = pools
             .iter()
             .filter(|(id, _)| present.insert(**id))
@@ -30,6 +41,21 @@ impl Maps {
             .flat_map(maglev::keys)
             .collect();
         self.pools.remove(&unused).map_err(|stopped| stopped.error)?;
-        done.map(|()| operations.len())
+        done.and(pools_fit).and(fits).map(|()| operations.len())
+    }
+
+    /// Leaves out the new pools that exceed the domain's share, and their services. All domains have `total` pools.
+    fn restrict_pools(&self, total: usize, own: &Tables, wanted: &mut Tables, pools: &mut Pools) -> Result<(), Error> {
+        let (held, capacity) = (own.pools(), self.pools.capacity / maglev::keys(0).count());
+        let excess = pools
+            .len()
+            .saturating_sub(share(capacity, total - held.len()).max(held.len()));
+        if excess == 0 {
+            return Ok(());
+        }
+        let refused = BTreeSet::from_iter(pools.keys().copied().filter(|it| !held.contains(it)).take(excess));
+        pools.retain(|id, _| !refused.contains(id));
+        wanted.services.retain(|_, it| !refused.contains(&it.pool));
+        Err(Error::Full { table: "POOLS" })
     }
 }

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerCpuHashMap};
 use aya::{Ebpf, Pod};
-use datapath_common::{self as abi, ACTION_AUDIT, Capacity, Count, DropKey, MemberKey, Peer, Rule, Settings};
+use datapath_common::{self as abi, Capacity, Count, DropKey, MemberKey, Peer, Settings};
 
 use super::bpffs::{Pins, is_persistent};
 use crate::error::Error;
 use crate::sys::bpf_syscall::{BatchError, MapHandle};
 use crate::table::ids::{EncodedName, LocalIds, Name};
-use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Tables, map_table};
+use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Size, Tables, map_table};
 
 mod edge;
 mod repair;
@@ -104,6 +104,11 @@ macro_rules! maps {
                     loads,
                     programs_id: id(ebpf, "PROGRAMS")?,
                 })
+            }
+
+            /// The capacity of each desired-state map, in the order of [`Tables::sizes`].
+            pub(crate) fn capacities(&self) -> Vec<Size> {
+                vec![$(Size { table: $name, entries: self.$field.capacity }),+]
             }
 
             fn read_desired(&self) -> Result<Tables, Error> {
@@ -257,11 +262,6 @@ const NO_PEER: Peer = Peer {
     source_mac: [0; 6],
     next_hop_mac: [0; 6],
 };
-
-/// Whether a rule has a counter.
-fn has_counter(rule: &Rule) -> bool {
-    rule.action == ACTION_AUDIT
-}
 
 pub(crate) fn elements<K: Pod, V: Pod>(ebpf: &Ebpf, name: &'static str) -> Result<MapHandle<K, V>, Error> {
     MapHandle::of(name, ebpf.map(name).ok_or(Error::Part(name))?)

@@ -23,6 +23,8 @@ impl Maps {
         remove_matching(&self.station_choices, |key, _| is_gone(key.domain))?;
         remove_matching(&self.translations, |_, entry| is_gone(entry.domain))?;
         remove_matching(&self.nat_half_open, |_, entry| is_gone(entry.domain))?;
+        remove_matching(&self.nat_crowded, |_, entry| is_gone(entry.domain))?;
+        remove_matching(&self.step_crowded, |key, _| is_gone(key.tuple.domain))?;
         remove_matching(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
         remove_matching(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
         remove_matching(&self.drop_samples, |key, _| is_gone(key.tuple.domain))?;

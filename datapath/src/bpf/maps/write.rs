@@ -2,11 +2,13 @@
 
 use std::mem::discriminant;
 
-use super::{Maps, NO_PEER, has_counter, select};
+use datapath_common::{ACTION_AUDIT, MemberKey};
+
+use super::{Maps, NO_PEER, select};
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::sys::bpf_syscall::BatchError;
-use crate::table::registry::{Entry, Key, Operation};
+use crate::table::registry::{Key, Operation};
 
 impl Maps {
     /// Applies the operations and records them in `installed`.
@@ -22,7 +24,7 @@ impl Maps {
                 Err(error @ Error::Full { .. }) => full = full.and(Err(error)),
                 other => other?,
             }
-            if full.is_err() && run.iter().any(|operation| set_member(operation).is_some()) {
+            if full.is_err() && run.iter().any(|operation| operation.set_member().is_some()) {
                 self.abandon(operations, installed)?;
                 break;
             }
@@ -61,7 +63,7 @@ impl Maps {
     fn abandon(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let removals: Vec<_> = operations
             .iter()
-            .filter_map(set_member)
+            .filter_map(Operation::set_member)
             .map(Operation::Remove)
             .collect();
         let bumps = operations.iter().filter(|o| matches!(o, Operation::Bump(_))).copied();
@@ -85,10 +87,16 @@ impl Maps {
                 self.write_desired(run)?;
                 // Set IDs are reused, so remove the counters together with the rule.
                 let counted = select(run, |operation| match operation {
-                    Operation::Remove(Key::Rule(key))
-                        if installed.tables().rules.get(&key).is_some_and(has_counter) =>
-                    {
-                        Some(key)
+                    Operation::Remove(Key::Rule(key)) => {
+                        let audit = installed
+                            .tables()
+                            .rules
+                            .get(&key)
+                            .filter(|it| it.rule.action == ACTION_AUDIT)?;
+                        Some(MemberKey {
+                            set: key.set,
+                            index: audit.index,
+                        })
                     }
                     _ => None,
                 });
@@ -119,17 +127,5 @@ fn kind(operation: &Operation) -> impl PartialEq + use<> {
         Operation::Put(entry) => (discriminant(operation), Some(discriminant(entry)), None),
         Operation::Remove(key) => (discriminant(operation), None, Some(discriminant(key))),
         Operation::Bump(_) => (discriminant(operation), None, None),
-    }
-}
-
-/// The key of the set member that an operation inserts, if any. Entries that reference a set assume that it is
-/// complete.
-fn set_member(operation: &Operation) -> Option<Key> {
-    match operation {
-        Operation::Put(Entry::Rule(key, _)) => Some(Key::Rule(*key)),
-        Operation::Put(Entry::Route(key, _)) => Some(Key::Route(*key)),
-        Operation::Put(Entry::Hop(key, _)) => Some(Key::Hop(*key)),
-        Operation::Put(Entry::Flood(key, _)) => Some(Key::Flood(*key)),
-        _ => None,
     }
 }

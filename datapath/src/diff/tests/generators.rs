@@ -108,6 +108,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &DomainSpec) -> Forward
         zone: Default::default(),
         edge: Default::default(),
         chains: Default::default(),
+        connection_quota: None,
     };
     for index in (0..2).filter(|index| sketch.networks[*index]) {
         let segment = forwarding::Segment {
@@ -167,6 +168,7 @@ fn add_station(
         },
         addresses,
         prefixes: has_prefix.then_some(prefix).into_iter().collect(),
+        identity: 1 + u64::from(groups % 16),
         groups: (0..4).filter(|group| groups >> group & 1 == 1).collect(),
         sharing: None,
     };

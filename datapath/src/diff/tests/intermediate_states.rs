@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use datapath_common::{
-    ACTION_ALLOW, ACTION_DENY, ANY, Address, DOMAIN_ALLOW, FLOOD_PORT, Groups, HERE, PREFIX4, Peer, Rule, slot,
+    ACTION_ALLOW, ACTION_DENY, Address, DOMAIN_ALLOW, DOMAIN_SECOND_IDENTITY, Domain, FLOOD_PORT, Groups, HERE,
+    PREFIX4, Peer, Rule, SIDE_PEER, SIDE_SUBJECT, slot,
 };
 use membership::id::NodeId;
 use overlay::forwarding as model;
@@ -15,7 +16,7 @@ use super::generators::{DomainSpec, PORTS, STATIONS, VNIS, domains, forwarding, 
 use crate::diff::installed::Installed;
 use crate::diff::*;
 use crate::host::incremental;
-use crate::lower::{Inputs, Interface, Interfaces, Tunnels, keep_tunnels_of, lower, lower_incremental};
+use crate::lower::{Inputs, Interface, Interfaces, Tunnels, keep_tunnels_of, lower, lower_with};
 use crate::table::ids::DomainIds;
 use crate::table::set_ids::SetIds;
 use crate::table::tables::{address, trie_length};
@@ -53,11 +54,12 @@ impl SimulatedHost {
         let wanted = incremental::with_stations(&change, here);
         let stations = incremental::affected_stations(&change, &wanted);
         let installed = self.installed.clone();
-        let mine = installed.incremental_scope(first, &wanted, &stations)?;
-        let tables = self.with_inputs(domain, &mine, |inputs| {
-            lower_incremental(&wanted, change.previous_rules.as_deref(), inputs)
-        })?;
-        incremental::operations(&installed, &mine, tables, &stations)
+        let mut mine = installed.incremental_scope(first, &wanted, &stations)?;
+        let mut tables = self.with_inputs(domain, &mine, |inputs| {
+            lower_with(&wanted, incremental::extent(&change), inputs)
+        });
+        installed.add_policy_scope(&change, &tables, &mut mine);
+        incremental::operations(&installed, &mine, &mut tables, &stations)
     }
 
     fn with_inputs<T>(&mut self, domain: u8, mine: &Tables, work: impl FnOnce(Inputs<'_>) -> T) -> T {
@@ -111,7 +113,11 @@ fn change_between(before: &Forwarding, after: &Forwarding) -> model::Change {
         }
         changed = all;
     }
+    let mut identities = BTreeMap::from_iter(before.stations.values().map(|it| (it.identity, None)));
+    identities.extend(after.stations.values().map(|it| (it.identity, Some(it.groups.clone()))));
+    identities.retain(|_, groups| groups.is_none() || before.rules != after.rules);
     model::Change {
+        identities,
         forwarding: Forwarding {
             stations: BTreeMap::new(),
             ..after.clone()
@@ -175,7 +181,7 @@ struct End {
     address: Address,
 }
 
-fn ends(tables: &Tables) -> Vec<(End, Groups)> {
+fn ends(tables: &Tables) -> Vec<(End, Station)> {
     let mut ends = Vec::new();
     for (vni, segment) in &tables.segments {
         for address in all_addresses() {
@@ -199,7 +205,7 @@ fn ends(tables: &Tables) -> Vec<(End, Groups)> {
                     mac: owner.mac,
                     address,
                 };
-                ends.push((end, station.groups));
+                ends.push((end, *station));
             }
         }
     }
@@ -224,34 +230,22 @@ fn can_send(tables: &Tables, end: &End) -> bool {
 fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
     let mut permitted = BTreeSet::new();
     let ends = ends(tables);
-    for (source, source_groups) in &ends {
-        if !can_send(tables, source) {
-            continue;
-        }
-        for (destination, groups) in &ends {
+    for (source, sender) in ends.iter().filter(|(end, _)| can_send(tables, end)) {
+        for (destination, receiver) in &ends {
             let one_station = (source.vni, source.mac) == (destination.vni, destination.mac);
-            if one_station || source.domain != destination.domain {
-                continue;
-            }
             let Some(domain) = tables.domains.get(&source.domain) else {
                 continue;
             };
+            if one_station || source.domain != destination.domain {
+                continue;
+            }
+            let outward = (&sender.groups, &receiver.groups, &destination.address);
+            let inward = (&receiver.groups, &sender.groups, &source.address);
+            // A host evaluates only the rules of its own endpoints.
             for port in PORTS {
-                let leaves = evaluate(
-                    tables,
-                    domain,
-                    domain.egress,
-                    (source_groups, groups, &destination.address),
-                    port,
-                );
-                let enters = evaluate(
-                    tables,
-                    domain,
-                    domain.ingress,
-                    (groups, source_groups, &source.address),
-                    port,
-                );
-                if leaves && enters {
+                if (sender.peer != HERE || evaluate(tables, domain, domain.egress, outward, port))
+                    && (receiver.peer != HERE || evaluate(tables, domain, domain.ingress, inward, port))
+                {
                     permitted.insert((*source, *destination, port));
                 }
             }
@@ -264,17 +258,12 @@ fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
 /// own.
 fn bum_deliveries(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
     let mut deliveries = BTreeSet::new();
-    for (source, source_groups) in &ends(tables) {
+    for (source, sender) in &ends(tables) {
+        let source_groups = &sender.groups;
         let segment = &tables.segments[&source.vni];
         let Some(domain) = tables.domains.get(&segment.domain).filter(|_| can_send(tables, source)) else {
             continue;
         };
-        let key = StationKey {
-            vni: source.vni,
-            mac: source.mac,
-            zero: [0; 2],
-        };
-        let sender = tables.stations[&key];
         let others = tables.targets_of(segment.flood).into_iter();
         for target in others.filter(|target| sender.peer != HERE || target.endpoint != sender.endpoint) {
             let receives = tables
@@ -282,13 +271,14 @@ fn bum_deliveries(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
                 .get(&target.target)
                 .is_some_and(|port| port.vni == source.vni);
             for port in PORTS.iter().filter(|_| target.kind == FLOOD_PORT && receives) {
-                let leaves = evaluate(
-                    tables,
-                    domain,
-                    domain.egress,
-                    (source_groups, &[0; 4], &MULTICAST),
-                    *port,
-                );
+                let leaves = sender.peer != HERE
+                    || evaluate(
+                        tables,
+                        domain,
+                        domain.egress,
+                        (source_groups, &[0; 4], &MULTICAST),
+                        *port,
+                    );
                 let from = (&target.groups, source_groups, &source.address);
                 if leaves && evaluate(tables, domain, domain.ingress, from, *port) {
                     deliveries.insert((*source, target.endpoint, *port));
@@ -299,19 +289,20 @@ fn bum_deliveries(tables: &Tables) -> BTreeSet<(End, u32, u16)> {
     deliveries
 }
 
-/// Whether a rule set allows a packet. `ends` holds the subject's groups, and the peer's groups and address.
+/// Whether a rule set allows a packet. `ends` holds the subject's identity, and the peer's identity and address.
 fn evaluate(tables: &Tables, domain: &Domain, set: u32, ends: (&Groups, &Groups, &Address), port: u16) -> bool {
-    let is_in = |groups: &Groups, group: u16| groups[usize::from(group / 64)] >> (group % 64) & 1 == 1;
+    let valid = usize::from(domain.flags & DOMAIN_SECOND_IDENTITY != 0);
+    let [subjects, peers] = [(SIDE_SUBJECT, ends.0), (SIDE_PEER, ends.1)]
+        .map(|(side, groups)| Vec::from_iter(tables.chunks(set, side, groups[valid]).flat_map(|(_, list)| *list)));
+    if set != 0 && (subjects.is_empty() || peers.is_empty()) {
+        return false;
+    }
     let matches = |rule: &Rule| {
-        let subject = rule.subject == ANY || is_in(ends.0, rule.subject);
-        let peer = match rule.peer {
-            ANY => true,
-            PREFIX4 => ends.2[..15] == rule.address[..15] && ends.2[15] < 4,
-            group => is_in(ends.1, group),
-        };
-        subject && peer && (rule.port_low..=rule.port_high).contains(&port)
+        let address = rule.peer != PREFIX4 || ends.2[..15] == rule.address[..15] && ends.2[15] < 4;
+        peers.contains(&rule.peer) && address && (rule.port_low..=rule.port_high).contains(&port)
     };
-    let rules = tables.rules_of(set);
+    let entries = subjects.iter().flat_map(|subject| tables.rules_of(set, *subject));
+    let rules = Vec::from_iter(BTreeMap::from_iter(entries.map(|(_, it)| (it.index, it.rule))).into_values());
     for run in rules.chunk_by(|a, b| a.policy == b.policy) {
         let first = |version| {
             run.iter()
@@ -368,14 +359,7 @@ fn affected_slots(before: &Tables, after: &Tables) -> BTreeSet<u32> {
             slots.extend(ports.iter().flatten().map(|port| slot::station(port.vni, port.mac)));
         }
     }
-    let policy = |tables: &Tables, number| {
-        let domain = tables.domains.get(number)?;
-        Some((
-            domain.flags,
-            tables.rules_of(domain.egress),
-            tables.rules_of(domain.ingress),
-        ))
-    };
+    let policy = |tables: &Tables, number| tables.domains.get(number).copied();
     let numbers = before.domains.keys().chain(after.domains.keys());
     slots.extend(
         numbers
@@ -405,7 +389,6 @@ proptest! {
         let (number, name) = &names()[who];
         let sketch = mixed(base, &third, mask);
         let before = machine.installed.tables().clone();
-        let numbers_before: BTreeSet<u32> = before.rules.keys().chain(before.hops.keys()).map(|key| key.set).collect();
         let (operations, wanted) = machine.plan_full(*number, name.as_str(), &sketch);
 
         let mut steps = Vec::new();
@@ -416,7 +399,7 @@ proptest! {
                 steps.push((operation, permitted(tables), bum_deliveries(tables)));
             }
             if let Operation::Put(Entry::Rule(key, value)) = operation {
-                prop_assert!(before.rules.get(key).is_none_or(|old| old == value) && !numbers_before.contains(&key.set));
+                prop_assert!(!before.rules.contains_key(key), "{key:?} is overwritten with {value:?}");
             }
         }
         let after = machine.installed.tables();

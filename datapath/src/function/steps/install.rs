@@ -63,8 +63,7 @@ impl Steps {
                     maps.step_programs
                         .put(&[(installed.slot, program.fd())])
                         .map_err(|stopped| stopped.error)?;
-                    self.slots
-                        .insert(installed.slot, maps.step_programs.get(&installed.slot)?);
+                    self.slots.set(installed.slot, maps.step_programs.get(&installed.slot)?);
                     Ok(counters)
                 }
                 Err(problem) => Err(problem),
@@ -80,7 +79,7 @@ impl Steps {
             .filter_map(|slot| maps.steps.get(&slot).ok()?)
             .find(|it| (it.domain, it.id) == (domain, step.id));
         let (slot, entry) = (
-            self.slots.free().ok_or(Error::Full { table: "STEPS" })?,
+            self.slots.free(domain).ok_or(Error::Full { table: "STEPS" })?,
             lower(step, domain, &previous.unwrap_or(map::Step::ZERO)),
         );
         let reset = self.counts.get(&slot, 0).and_then(|cpus| {
@@ -92,7 +91,7 @@ impl Steps {
             .remove(&[slot])
             .and_then(|()| maps.steps.put(&[(slot, entry)]))
             .map_err(|stopped| stopped.error)?;
-        self.slots.insert(slot, None);
+        self.slots.insert(slot, domain, None);
         Ok(Installed {
             step: step.clone(),
             slot,

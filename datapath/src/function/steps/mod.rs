@@ -40,6 +40,9 @@ pub type PackageSource = Box<dyn Fn(&Digest) -> Option<Vec<u8>> + Send + Sync>;
 /// A leg (one direction of a binding) that drops every packet: it uses list 0, whose step belongs to no domain.
 const BLOCKED: u32 = 1;
 
+/// The steps that one domain can have on a host.
+const DOMAIN_STEPS_MAX: usize = 256;
+
 /// The chains that select an endpoint of this host.
 pub(crate) struct Steps {
     pub(crate) packages: PackageSource,
@@ -81,46 +84,84 @@ impl Steps {
         Ok(steps)
     }
 
-    /// Installs the chains of a domain's ports. Call it before the ports themselves are written.
+    /// Installs the chains of a domain's ports. Call it before the ports themselves are written. The inner error means
+    /// that they exceed the domain's share, so the traffic that they select is dropped.
     pub(crate) fn apply(
         &mut self,
         state: &mut MapState,
         wanted: &Forwarding,
         numbers: &DomainIds,
         interfaces: &Interfaces,
-    ) -> Result<(), Error> {
+    ) -> Result<Result<(), Error>, Error> {
         let ports = wanted.ports.iter().filter(|(name, _)| interfaces.contains_key(*name));
         let ports: Vec<_> = ports
             .filter_map(|(name, port)| Some((*numbers.endpoints.get(name)?, &port.options.chains.selected_by)))
             .collect();
-        let used: BTreeSet<&Label> = ports.iter().flat_map(|(_, chains)| chains.iter().flatten()).collect();
-        let (mut old, mut chains) = (
-            self.domains.remove(&wanted.domain).unwrap_or_default().chains,
-            BTreeMap::new(),
-        );
+        let (bindings, fits) = match self.install_all(state, wanted, numbers.domain, &ports) {
+            Err(full @ Error::Full { .. }) => {
+                let block = |names: &Vec<Label>| if names.is_empty() { 0 } else { BLOCKED };
+                (
+                    ports
+                        .iter()
+                        .map(|(endpoint, legs)| (*endpoint, legs.each_ref().map(block)))
+                        .collect(),
+                    Err(full),
+                )
+            }
+            bindings => (bindings?, Ok(())),
+        };
+        if let Some(domain) = self.domains.get_mut(&wanted.domain) {
+            domain.interfaces = interfaces.values().map(|it| it.ifindex).collect();
+        }
+        let differs =
+            |(endpoint, binding): &(u32, Binding)| *binding != self.bindings.get(endpoint).copied().unwrap_or_default();
+        let changed = Vec::from_iter(bindings.into_iter().filter(differs));
+        self.bind(state, numbers.domain, &changed).map(|()| fits)
+    }
+
+    /// Loads the chains that the endpoints use, and returns each endpoint's binding.
+    fn install_all(
+        &mut self,
+        state: &MapState,
+        wanted: &Forwarding,
+        domain: u32,
+        ports: &[(u32, &[Vec<Label>; 2])],
+    ) -> Result<Vec<(u32, Binding)>, Error> {
+        let steps_of = |name: &Label| wanted.chains.get(name).map_or(0, Vec::len);
+        let fits = |names: &[Label]| names.iter().map(steps_of).sum::<usize>() <= STEPS_MAX;
+        let legs = ports.iter().flat_map(|(_, chains)| chains.iter());
+        let used: BTreeSet<&Label> = legs.filter(|it| fits(it)).flatten().collect();
+        let mut old = self.domains.remove(&wanted.domain).unwrap_or_default().chains;
+        // Loading is slow and delays all domains, so the share is checked first.
+        if used.iter().copied().map(steps_of).sum::<usize>() > DOMAIN_STEPS_MAX {
+            return Err(Error::Full { table: "STEPS" });
+        }
+        let mut chains = BTreeMap::new();
         for (name, steps) in wanted.chains.iter().filter(|(name, _)| used.contains(name)) {
             let mut old = old.remove(name).unwrap_or_default();
             let steps = steps
                 .iter()
-                .map(|step| self.install(&state.maps, numbers.domain, step, &mut old));
+                .map(|step| self.install(&state.maps, domain, step, &mut old));
             chains.insert(name.clone(), steps.collect::<Result<_, _>>()?);
         }
-        let mut changed = Vec::new();
-        for (endpoint, [ingress, egress]) in ports {
-            let binding = [
-                self.leg(&state.maps, &chains, ingress)?,
-                self.leg(&state.maps, &chains, egress)?,
-            ];
-            if binding != self.bindings.get(&endpoint).copied().unwrap_or_default() {
-                changed.push((endpoint, binding));
+        let mut bindings = Vec::new();
+        for &(endpoint, legs) in ports {
+            let mut binding = [BLOCKED; 2];
+            for (leg, names) in binding.iter_mut().zip(legs).filter(|(_, names)| fits(names)) {
+                *leg = self.leg(&state.maps, domain, &chains, names)?;
             }
+            bindings.push((endpoint, binding));
         }
         if !chains.is_empty() {
-            let interfaces = interfaces.values().map(|it| it.ifindex).collect();
-            self.domains
-                .insert(wanted.domain.clone(), Domain { chains, interfaces });
+            self.domains.insert(
+                wanted.domain.clone(),
+                Domain {
+                    chains,
+                    interfaces: Vec::new(),
+                },
+            );
         }
-        self.bind(state, numbers.domain, &changed)
+        Ok(bindings)
     }
 
     fn bind(&mut self, state: &mut MapState, domain: u32, changed: &[(u32, Binding)]) -> Result<(), Error> {
@@ -139,20 +180,26 @@ impl Steps {
 
     /// Encodes the leg, one direction of an endpoint's binding, that runs the named chains. Allocates a step list if
     /// needed.
-    fn leg(&mut self, maps: &Maps, chains: &BTreeMap<Label, Vec<Installed>>, names: &[Label]) -> Result<u32, Error> {
+    fn leg(
+        &mut self,
+        maps: &Maps,
+        domain: u32,
+        chains: &BTreeMap<Label, Vec<Installed>>,
+        names: &[Label],
+    ) -> Result<u32, Error> {
         let steps: Vec<_> = names.iter().filter_map(|name| chains.get(name)).flatten().collect();
-        if !(1..=STEPS_MAX).contains(&steps.len()) {
-            return Ok(if steps.is_empty() { 0 } else { BLOCKED });
+        if steps.is_empty() {
+            return Ok(0);
         }
         let list: StepList = std::array::from_fn(|index| steps.get(index).map_or(0, |it| it.slot));
         let known = self.lists.iter().find(|(_, it)| **it == list).map(|(index, _)| index);
         let index = known
-            .or_else(|| self.lists.free())
+            .or_else(|| self.lists.free(domain))
             .ok_or(Error::Full { table: "STEP_LISTS" })?;
         if known.is_none() {
             maps.step_lists.put(&[(index, list)]).map_err(|stopped| stopped.error)?;
         }
-        self.lists.insert(index, list);
+        self.lists.insert(index, domain, list);
         let needs_device = steps
             .iter()
             .any(|it| it.flags & (STEP_WRITES | STEP_MIRRORS | STEP_APPLIANCE) != 0);

@@ -1,12 +1,10 @@
 //! Tests of lowering on top of installed tables.
 
+use datapath_common::DOMAIN_SECOND_IDENTITY;
 use overlay::forwarding::{Direction, Location, Peer, Route};
 use overlay::object::domain::DefaultPolicy;
 
-use crate::lower::sim::{
-    LOCAL_MAC, group, grouped, ip, label, lower_onto, mac, neighbour, remote_node, routed, rule, station, station_key,
-    vni,
-};
+use crate::lower::sim::{LOCAL_MAC, group, ip, label, lower_onto, mac, remote_node, routed, rule, vni};
 use crate::lower::*;
 
 #[test]
@@ -42,64 +40,44 @@ fn unchanged_sets_and_routers_keep_their_ids() {
 }
 
 #[test]
-fn new_endpoint_changes_only_its_own_entries() {
+fn new_endpoint_keeps_the_rule_sets() {
     let wanted = routed("red");
     let first = lower_onto(&Tables::default(), &wanted);
-    let mut more = wanted.clone();
-    // The new endpoint's selector sorts first, which renumbers all groups.
-    more.rules = vec![
-        rule(Direction::Ingress, Some(2), Peer::Group(4), 80),
-        rule(Direction::Egress, Some(4), Peer::Any, 53),
-    ];
-    group(&mut more, "web", [2]);
-    group(&mut more, "db", [4]);
-    let mut app = more.stations[&(vni(100), mac(LOCAL_MAC))].clone();
-    app.place = Location::Host(remote_node());
-    app.addresses = [ip("10.0.0.3")].into();
-    app.groups = [2, 4].into();
-    more.stations.insert((vni(100), mac([2, 0, 0, 0, 0, 3])), app);
-    let second = lower_onto(&first, &more);
-    assert_eq!((&second.rules, &second.domains), (&first.rules, &first.domains));
-    let (mut neighbours, mut stations) = (first.neighbours.clone(), first.stations.clone());
-    let app = [2, 0, 0, 0, 0, 3];
-    neighbours.extend([neighbour(100, "10.0.0.3", app, 0)]);
-    stations.extend([grouped(station(100, app, 5), 1 << 1 | 1 << 3)]);
-    assert_eq!((second.neighbours, second.stations), (neighbours, stations));
+    let mut app = wanted.stations[&(vni(100), mac(LOCAL_MAC))].clone();
+    (app.endpoint, app.addresses) = (label("app"), [ip("10.0.0.3")].into());
+    for (place, rules) in [(Location::Host(remote_node()), 1), (Location::Here, 2)] {
+        let mut more = wanted.clone();
+        more.stations
+            .insert((vni(100), mac([2, 0, 0, 0, 0, 3])), FdbEntry { place, ..app.clone() });
+        group(&mut more, "app", [1, 3]);
+        let second = lower_onto(&first, &more);
+        assert_eq!((&second.domains, second.rules.len()), (&first.domains, rules));
+        assert_eq!(lower_onto(&second, &wanted), first);
+    }
 }
 
 #[test]
-fn group_with_changed_members_gets_an_unused_bit() {
+fn changed_selector_makes_a_new_set_and_changes_no_fdb_entry() {
     let mut wanted = routed("red");
     let first = lower_onto(&Tables::default(), &wanted);
-    group(&mut wanted, "web", [3]);
-    let one = lower_onto(&first, &wanted);
-    assert_eq!(one.rules, first.rules, "a single changed entry is updated in place");
+    let db = wanted.stations.values_mut().find(|it| it.endpoint == label("db"));
+    db.expect("endpoint exists").groups.clear();
+    let second = lower_onto(&first, &wanted);
+    assert_eq!(second.stations, first.stations);
+    assert_ne!(second.domains[&11].ingress, first.domains[&11].ingress);
+}
 
-    let denies = Forwarding {
+#[test]
+fn identities_switch_together_unless_one_write_suffices() {
+    let mut wanted = routed("red");
+    let first = lower_onto(&Tables::default(), &wanted);
+    let flips = |wanted: &Forwarding| lower_onto(&first, wanted).domains[&11].flags & DOMAIN_SECOND_IDENTITY != 0;
+    group(&mut wanted, "web", [3]);
+    assert!(!flips(&wanted));
+    assert!(flips(&Forwarding {
         default_policy: DefaultPolicy::Deny,
         ..wanted.clone()
-    };
-    let denying = lower_onto(&first, &denies);
-    let bits = |tables: &Tables| tables.stations[&station_key(100, LOCAL_MAC)].groups;
-    assert_eq!(
-        and(bits(&denying), tested_bits(&first)),
-        [0; 4],
-        "a new default policy needs bits that the old rules do not test"
-    );
-
+    }));
     group(&mut wanted, "db", [1]);
-    let swapped = lower_onto(&first, &wanted);
-    assert_eq!(
-        swapped.stations, first.stations,
-        "swapped groups change the rules, not the entries"
-    );
-    assert_ne!(swapped.rules, first.rules);
-
-    group(&mut wanted, "web", [1, 3]);
-    group(&mut wanted, "db", []);
-    let both = lower_onto(&first, &wanted);
-    let web = bits(&both);
-    let of_three = both.rules_of(both.domains[&11].egress)[0].subject;
-    assert_eq!(web[0], 1 << 1 | 1 << of_three, "group 1 is unchanged and keeps its bit");
-    assert_eq!(tested_bits(&first)[0] >> of_three & 1, 0);
+    assert!(flips(&wanted));
 }

@@ -56,6 +56,7 @@ struct Programmed {
 pub struct NatTables {
     translations: MapHandle<ConnectionKey, Translation>,
     half_open: MapHandle<ConnectionKey, Translation>,
+    crowded: MapHandle<ConnectionKey, Translation>,
     /// The conntrack maps. `CONNECTIONS` is last, because the datapath promotes entries to it from the other two.
     connections: [MapHandle<ConnectionKey, Connection>; 3],
     choices: MapHandle<ConnectionKey, Choice>,
@@ -95,6 +96,7 @@ impl NatTables {
         Ok(Self {
             translations: elements(ebpf, "TRANSLATIONS")?,
             half_open: elements(ebpf, "NAT_HALF_OPEN")?,
+            crowded: elements(ebpf, "NAT_CROWDED")?,
             connections: [
                 elements(ebpf, "HALF_OPEN")?,
                 elements(ebpf, "CROWDED")?,

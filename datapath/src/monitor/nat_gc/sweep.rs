@@ -70,7 +70,7 @@ impl<'a> Sweep<'a> {
         })?;
         each(&tables.station_choices, |key, choice| self.visit_choice(key, choice))?;
         // Scan the maps in the datapath's lookup order, because a permanent entry leaves a copy in the LRU map.
-        for map in [&tables.translations, &tables.half_open] {
+        for map in [&tables.translations, &tables.half_open, &tables.crowded] {
             each(map, |key, entry| self.visit(map, key, entry))?;
         }
         Ok(self.used)
@@ -146,6 +146,7 @@ impl<'a> Sweep<'a> {
             put(map, entry.opposite, flagged(reply, TRANSLATION_ORPHAN))?;
         }
         remove(&self.tables.half_open, key, entry)?;
+        remove(&self.tables.crowded, key, entry)?;
         remove(&self.tables.translations, key, entry)
     }
 

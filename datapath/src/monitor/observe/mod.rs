@@ -9,13 +9,13 @@ use std::collections::HashMap;
 use aya::Ebpf;
 use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{TRANSLATION_REPLY, Translation};
-use datapath_common::observe::{Sample, SampleKey};
+use datapath_common::observe::{BlockedName, Sample, SampleKey};
 use datapath_common::{Connection, ConnectionKey, FLOW_EDGE, FLOW_REPLY, Flow, FlowKey, Peer};
 use overlay::model::trace::Tuple;
 
 pub use self::events::FlowEvents;
 use self::record::{Clock, tuple};
-pub use self::record::{Observed, Outcome, RuleMatch};
+pub use self::record::{Observed, Outcome, RuleMatch, StepDrop};
 pub use self::trace::LiveTrace;
 use super::conntrack_gc::{is_expired, seconds};
 use super::nat_gc::connection_of;
@@ -28,9 +28,10 @@ use crate::sys::bpf_syscall::MapHandle;
 pub struct Observer {
     /// The conntrack maps, in the order in which the datapath promotes entries, so that a scan misses none.
     conntrack: [MapHandle<ConnectionKey, Connection>; 3],
-    translations: [MapHandle<ConnectionKey, Translation>; 2],
+    translations: [MapHandle<ConnectionKey, Translation>; 3],
     flows: MapHandle<FlowKey, Flow>,
     drops: MapHandle<SampleKey, Sample>,
+    blocked_names: MapHandle<SampleKey, BlockedName>,
     filters: MapHandle<ConnectionKey, u32>,
     traced: MapHandle<SampleKey, Sample>,
     peers: MapHandle<u32, Peer>,
@@ -46,9 +47,14 @@ impl Observer {
                 elements(ebpf, "HALF_OPEN")?,
                 elements(ebpf, "CONNECTIONS")?,
             ],
-            translations: [elements(ebpf, "NAT_HALF_OPEN")?, elements(ebpf, "TRANSLATIONS")?],
+            translations: [
+                elements(ebpf, "NAT_CROWDED")?,
+                elements(ebpf, "NAT_HALF_OPEN")?,
+                elements(ebpf, "TRANSLATIONS")?,
+            ],
             flows: elements(ebpf, "FLOWS")?,
             drops: elements(ebpf, "DROP_SAMPLES")?,
+            blocked_names: elements(ebpf, "BLOCKED_NAMES")?,
             filters: elements(ebpf, "TRACE_FILTERS")?,
             traced: elements(ebpf, "TRACED")?,
             peers: elements(ebpf, "PEERS")?,
@@ -59,9 +65,18 @@ impl Observer {
     pub fn drops(&self, domain: Option<u32>) -> Result<Vec<Observed>, Error> {
         let (all, clock) = (self.drops.read_all()?.into_iter(), Clock::read());
         let own = all.filter(|(key, sample)| sample.time != 0 && domain.is_none_or(|it| it == key.tuple.domain));
-        Ok(own
-            .map(|(key, sample)| Observed::sampled(&key, &sample, clock))
-            .collect())
+        own.map(|(key, sample)| {
+            let mut seen = Observed::sampled(&key, &sample, clock);
+            if let Some(step) = &mut seen.step {
+                let name = self.blocked_names.get(&key)?;
+                let text = name.as_ref().and_then(|it| it.split(|byte| *byte == 0).next());
+                // The SDK stores names backwards.
+                let text = Vec::from_iter(text.into_iter().flatten().rev().copied());
+                step.blocked_name = (!text.is_empty()).then(|| text.escape_ascii().to_string());
+            }
+            Ok(seen)
+        })
+        .collect()
     }
 
     /// The open and the recently closed connections of a domain, or of all.

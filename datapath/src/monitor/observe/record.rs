@@ -31,6 +31,18 @@ pub struct Observed {
     pub counts: [Option<(u64, u64)>; 2],
     /// The egress and the ingress rule match, if they were recorded.
     pub rules: [Option<RuleMatch>; 2],
+    /// The step of a chain that dropped the packets. It is not part of the wire format.
+    #[serde(skip)]
+    pub step: Option<StepDrop>,
+}
+
+/// A drop by a step of a chain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StepDrop {
+    /// The step's ID.
+    pub id: u32,
+    /// The name that its function has reported, with unprintable bytes escaped.
+    pub blocked_name: Option<String>,
 }
 
 /// The ID of a rule set, and the index of its matching rule, if any.
@@ -99,6 +111,7 @@ impl Observed {
             time,
             counts: [None; 2],
             rules: [None; 2],
+            step: None,
         }
     }
 
@@ -115,6 +128,10 @@ impl Observed {
         Self {
             counts: [Some((sample.count.packets, sample.count.bytes)), None],
             rules: matches(sample.rules),
+            step: (sample.step != 0).then_some(StepDrop {
+                id: sample.step,
+                blocked_name: None,
+            }),
             ..Self::new(&key.tuple, outcome, clock.millis(sample.time))
         }
     }

@@ -149,7 +149,7 @@ impl Plan {
                 description: Description::default(),
                 default_policy: self.default_policy,
                 encapsulation: self.encapsulation,
-                trusted_signers: Default::default(),
+                ..DomainSpec::default()
             },
             stamp,
             networks: networks

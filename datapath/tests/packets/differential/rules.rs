@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use overlay::name::PolicyName;
-use overlay::object::SecurityPolicySpec;
 use overlay::object::domain::Description;
 use overlay::object::endpoint::Labels;
-use overlay::object::policy::{Action, Peer, PortRange, Ports, Rule, Rules, Selector, Traffic};
+use overlay::object::policy::{Action, Cidrs, Peer, PortRange, Ports, Rule, Rules, Selector, Traffic};
+use overlay::object::{SecurityPolicySpec, Spec};
 use overlay::prefix::Prefix;
 use overlay::view::PolicyVersion;
 
@@ -19,9 +19,9 @@ pub(crate) const PORTS: [u16; 5] = [53, 80, 443, 8080, 40_000];
 
 type Policies = BTreeMap<PolicyName, Vec<PolicyVersion>>;
 
-/// Up to three policies, of one or two versions.
+/// Policies of one or two versions. There are sometimes so many that an endpoint's groups take several chunks.
 pub(crate) fn random(rng: &mut Rng) -> Policies {
-    let policies = 0..*rng.pick(&[0, 1, 2, 3]);
+    let policies = 0..*rng.pick(&[0, 0, 1, 1, 2, 2, 3, 3, 120]);
     let policy = |number| {
         let versions = 0..if rng.percent(25) { 2 } else { 1 };
         let versions = versions.map(|_| version(rng)).collect();
@@ -35,14 +35,19 @@ fn version(rng: &mut Rng) -> PolicyVersion {
     let applies_to = if rng.percent(50) { all } else { label(rng) };
     let mut rules = [Vec::new(), Vec::new()];
     for _ in 0..rng.between(1, 4) {
-        let rule = rule(action(rng), peer(rng), traffic(rng));
-        rules[rng.below(2)].push(rule);
+        let (peer, direction) = (peer(rng), rng.below(2));
+        // Many rules for one peer are split into lists by port.
+        if rng.percent(20) {
+            rules[direction].extend((0..rng.between(8, 20)).map(|_| rule(action(rng), peer.clone(), one_port(rng))));
+        }
+        rules[direction].push(rule(action(rng), peer, traffic(rng)));
     }
     let [ingress, egress] = rules;
     match rng.below(60) {
         0 => PolicyVersion::Deleted,
         1 => PolicyVersion::Unreadable,
         _ => PolicyVersion::Says(SecurityPolicySpec {
+            protected: rng.percent(10),
             description: Default::default(),
             priority: *rng.pick(&[1000, 1000, 1000, 7, 2000]),
             applies_to,
@@ -57,6 +62,7 @@ pub(crate) fn one_way() -> Policies {
     let allow = |peer: &Selector| vec![rule(Action::Allow, Some(Peer::Selector(peer.clone())), Traffic::Any)];
     let policy = |applies_to: &Selector, ingress, egress| {
         vec![PolicyVersion::Says(SecurityPolicySpec {
+            protected: false,
             description: Default::default(),
             priority: 1000,
             applies_to: applies_to.clone(),
@@ -87,6 +93,7 @@ pub(crate) fn deny_ingress(label: usize) -> Policies {
 
 fn denied(label: usize, rules: impl Fn(Vec<Rule>) -> Rules) -> Policies {
     let version = PolicyVersion::Says(SecurityPolicySpec {
+        protected: false,
         description: Default::default(),
         priority: 1000,
         applies_to: selector(label),
@@ -106,6 +113,7 @@ pub(crate) fn versions(specs: &[(u16, Action)]) -> Policies {
 fn everywhere(priority: u16, action: Action, traffic: Traffic) -> PolicyVersion {
     let rules = vec![rule(action, None, traffic)];
     PolicyVersion::Says(SecurityPolicySpec {
+        protected: false,
         description: Default::default(),
         priority,
         applies_to: Selector::default(),
@@ -132,7 +140,19 @@ fn action(rng: &mut Rng) -> Action {
 
 fn label(rng: &mut Rng) -> Selector {
     // No endpoint has the last label.
-    selector(rng.below(LABELS + 1))
+    let label = rng.below(LABELS + 1);
+    let (operator, values) = match rng.below(6) {
+        0 => ("In", format!("['yes', v{}]", rng.below(100))),
+        1 => ("NotIn", format!("['yes', v{}]", rng.below(100))),
+        _ => return selector(label),
+    };
+    let text = format!(
+        "{{kind: SecurityPolicy, domain: d, name: p, spec: {{appliesTo: {{matchExpressions: [{{key: label-{label}, operator: {operator}, values: {values}}}]}}}}}}"
+    );
+    match overlay::manifest::parse("test", &text).unwrap().remove(0).object.spec {
+        Spec::SecurityPolicy(spec) => spec.applies_to,
+        other => panic!("{other:?}"),
+    }
 }
 
 fn selector(label: usize) -> Selector {
@@ -152,11 +172,24 @@ fn peer(rng: &mut Rng) -> Option<Peer> {
         "::/0",
         "10.0.0.11/32",
     ];
-    let prefix = Prefix::try_from(rng.pick(&prefixes).parse::<IpNet>().unwrap()).unwrap();
+    let [cidrs, except] = [(); 2].map(|()| {
+        let prefix = Prefix::try_from(rng.pick(&prefixes).parse::<IpNet>().unwrap()).unwrap();
+        Cidrs::try_from(vec![prefix]).unwrap()
+    });
     match rng.below(3) {
         0 => None,
         1 => Some(Peer::Selector(label(rng))),
-        _ => Some(Peer::Cidrs(vec![prefix].try_into().unwrap())),
+        _ => Some(Peer::Cidrs(cidrs.clone().without(except).unwrap_or(cidrs))),
+    }
+}
+
+fn one_port(rng: &mut Rng) -> Traffic {
+    let port = rng.pick(&PORTS) + u16::from(rng.percent(60));
+    let ports = Ports::of(vec![PortRange::new(port, port).unwrap()]).unwrap();
+    if rng.percent(50) {
+        Traffic::Tcp(ports)
+    } else {
+        Traffic::Udp(ports)
     }
 }
 

@@ -9,7 +9,13 @@ use overlay::model;
 /// A drop reason, why it is not compared, the source of the file that tests it, and the test's name.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 21] = [
+const ELSEWHERE: [Row; 22] = [
+    (
+        Reason::ConnectionQuota,
+        "the model does not count connections",
+        include_str!("../../../../tests/scenarios/tenants/provider.rs"),
+        "quotas",
+    ),
     (
         Reason::StaleConnection,
         "the daemon ends connections",

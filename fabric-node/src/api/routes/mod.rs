@@ -7,6 +7,7 @@ pub(crate) mod ca;
 pub(crate) mod conflicts;
 pub(crate) mod functions;
 pub(crate) mod history;
+mod limits;
 pub(crate) mod nodes;
 mod observe;
 pub mod openapi;
@@ -15,23 +16,19 @@ pub(crate) mod upgrade;
 mod users;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::Bytes;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, FromRequest, FromRequestParts, Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header, request};
-use axum::middleware::{self, Next};
+use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as delete_of, get, post};
 use axum::{Json, Router};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use membership::id::Label;
 use overlay::object::Kind;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
-use super::BODY_MAX;
 use super::backend::{Author, Backend};
 use super::types::error::{ApiError, Code};
 use super::types::kinds::{self, KindInfo};
@@ -41,38 +38,14 @@ use super::types::{
     NodeIdentity, Object, Peer, Progress, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
 
-/// Maximum number of concurrent requests. Reads and writes are limited separately, so that reads never queue behind
-/// writes that wait for other hosts.
-const CONCURRENT_MAX: usize = 64;
-/// How long a request may wait for a concurrency permit.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for receiving a body. The body is read before a permit is taken, so a slow client delays only itself.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for handling one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// utoipa takes the name `Object` for its own free-form schema.
 type StoredObject = Object;
 pub(super) type Daemon = State<Arc<dyn Backend>>;
 pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
 
-/// The concurrency limits and the running writes.
-#[derive(Debug, Clone)]
-struct RequestLimits {
-    reads: Arc<Semaphore>,
-    writes: Arc<Semaphore>,
-    /// Write requests in progress.
-    running_writes: TaskTracker,
-}
-
 /// Builds the API's router. Requests carry their [`Author`] as connection info. `changes` tracks the writes in
 /// progress, so that shutdown can wait for them.
 pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
-    let work = RequestLimits {
-        reads: Arc::new(Semaphore::new(CONCURRENT_MAX)),
-        writes: Arc::new(Semaphore::new(CONCURRENT_MAX)),
-        running_writes: changes,
-    };
     Router::new()
         .route("/v1/status", get(status))
         .route("/v1/node", get(identity))
@@ -121,66 +94,17 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route_layer(middleware::from_fn_with_state(backend.clone(), access::check))
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
-        // `enforce_limits` buffers the body and enforces its size limit before any handler runs.
+        // `limits::enforce` buffers the body and enforces its size limit before any handler runs.
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(work, enforce_limits))
+        .layer(middleware::from_fn_with_state(
+            Arc::new(limits::RequestLimits::new(changes)),
+            limits::enforce,
+        ))
         .with_state(backend)
 }
 
 /// The content type of `/metrics`.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-async fn enforce_limits(State(work): State<RequestLimits>, request: Request, next: Next) -> Response {
-    let request = match tokio::time::timeout(BODY_TIMEOUT, buffer_body(request)).await {
-        Ok(Ok(request)) => request,
-        Ok(Err(refusal)) => return refusal.into_response(),
-        Err(_) => {
-            let message = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
-            return ApiError::bad_request(message).into_response();
-        }
-    };
-    let read_only = request.method().is_safe();
-    let places = if read_only { work.reads } else { work.writes };
-    let Ok(Ok(place)) = tokio::time::timeout(PERMIT_TIMEOUT, places.acquire_owned()).await else {
-        return ApiError::try_again("the daemon is working on too many requests").into_response();
-    };
-    let answered = async move {
-        let response = next.run(request).await;
-        drop(place);
-        response
-    };
-    // A write runs to completion even if its client disconnects, so that it is never left half done.
-    let response = async {
-        match read_only {
-            true => Ok(answered.await),
-            false => work.running_writes.spawn(answered).await,
-        }
-    };
-    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(_)) => {
-            ApiError::internal("internal error while handling this request; see the daemon's log").into_response()
-        }
-        Err(_) => ApiError::try_again(format!("not done within {} s", REQUEST_TIMEOUT.as_secs())).into_response(),
-    }
-}
-
-/// Buffers a request's body, up to the size limit.
-async fn buffer_body(request: Request) -> Result<Request, ApiError> {
-    let too_large = || {
-        let message = format!("the body is larger than {BODY_MAX} bytes; apply it in parts");
-        ApiError::new(Code::TooLarge, message)
-    };
-    let (head, body) = request.into_parts();
-    if body.size_hint().lower() > BODY_MAX as u64 {
-        return Err(too_large());
-    }
-    match Limited::new(body, BODY_MAX).collect().await {
-        Ok(body) => Ok(Request::from_parts(head, Body::from(body.to_bytes()))),
-        Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
-        Err(error) => Err(ApiError::bad_request(error.to_string())),
-    }
-}
 
 async fn no_such_resource(uri: Uri) -> ApiError {
     let message = format!("there is no {}; see /v1/openapi.json", uri.path());
@@ -237,14 +161,36 @@ pub(super) async fn list_kinds() -> Json<Vec<KindInfo>> {
 /// The objects of a kind in all domains.
 #[utoipa::path(get, path = "/v1/objects/{kind}", params(("kind" = String, Path, description = "as in /v1/kinds")),
     responses((status = 200, body = [StoredObject]), (status = 404, body = ApiError)))]
-pub(super) async fn list_all(State(daemon): Daemon, PathParams(kind): PathParams<String>) -> JsonResult<Vec<Object>> {
-    daemon.list(kind_of(&kind)?, None).await.map(Json)
+pub(super) async fn list_all(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    PathParams(kind): PathParams<String>,
+) -> JsonResult<Vec<Object>> {
+    list_visible(&*daemon, &author, kind_of(&kind)?).await.map(Json)
+}
+
+/// Reads only the author's domains, so that the request's cost does not depend on other tenants.
+async fn list_visible(daemon: &dyn Backend, author: &Author, kind: Kind) -> Result<Vec<Object>, ApiError> {
+    let Author::Restricted(_, role) = author else {
+        return daemon.list(kind, None).await;
+    };
+    let mut objects = Vec::new();
+    for domain in &role.domains {
+        match daemon.list(kind, Some(domain)).await {
+            Err(error) if error.code == Code::NotFound => {}
+            listed => objects.extend(listed?),
+        }
+    }
+    Ok(objects)
 }
 
 /// All domains.
 #[utoipa::path(get, path = "/v1/domains", responses((status = 200, body = [StoredObject])))]
-pub(super) async fn list_domains(State(daemon): Daemon) -> JsonResult<Vec<Object>> {
-    daemon.list(Kind::Domain, None).await.map(Json)
+pub(super) async fn list_domains(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+) -> JsonResult<Vec<Object>> {
+    list_visible(&*daemon, &author, Kind::Domain).await.map(Json)
 }
 
 /// The objects of a kind in a domain.

@@ -66,8 +66,8 @@ impl Connections {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    /// Serves a client in a task of its own.
-    pub(crate) fn serve<S>(&self, stream: S, author: Author, certificate: Certificate, place: Permit)
+    /// Serves a client in a task of its own, and drops `place`, its permits, afterwards.
+    pub(crate) fn serve<S>(&self, stream: S, author: Author, certificate: Certificate, place: impl Send + 'static)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

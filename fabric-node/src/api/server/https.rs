@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::header;
 use axum::response::IntoResponse;
+use membership::id::Label;
 use membership::pki::{PkiError, Roots};
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,6 +28,7 @@ use super::unix::ServeError;
 use crate::api::backend::Author;
 use crate::api::routes::access::Certificate;
 use crate::api::types::error::{ApiError, Code};
+use crate::shares::Shares;
 use crate::wallclock;
 
 /// Maximum number of concurrent user connections.
@@ -67,6 +69,7 @@ pub async fn serve(
     let acceptor = Arc::new(Acceptor {
         credentials,
         users: Connections::new(router, CONNECTIONS_MAX),
+        tenants: Shares::new(CONNECTIONS_MAX * 3 / 4),
         non_users: Connections::new(Router::new().fallback(not_a_user), NON_USER_CONNECTIONS_MAX),
         refusals,
     });
@@ -93,6 +96,8 @@ pub async fn serve(
 struct Acceptor {
     credentials: watch::Receiver<Credentials>,
     users: Connections,
+    /// The part of `users` that editors and viewers may take.
+    tenants: Shares<Label>,
     non_users: Connections,
     refusals: Arc<Refusals>,
 }
@@ -120,7 +125,11 @@ impl Acceptor {
                 )
             }
         };
-        match connections.try_acquire() {
+        let share = match &author {
+            Author::Restricted(name, _) => self.tenants.try_acquire(name).map(Some),
+            _ => Some(None),
+        };
+        match connections.try_acquire().zip(share) {
             Some(place) => connections.serve(stream, author, certificate, place),
             None => self.refusals.record(Reason::Busy, from, "too many connections at once"),
         }

@@ -78,6 +78,20 @@ pub struct ObjectStatus {
     /// A chain's steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepStatus>,
+    /// A domain's use of each limit in its quota. Returned only when a single object is requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quota: Vec<QuotaUsage>,
+}
+
+/// The use of one limit of a domain's quota.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct QuotaUsage {
+    /// The key in `spec.quota`.
+    pub resource: String,
+    /// The current use; of `connections`, on the host that has the most.
+    pub used: u64,
+    /// The limit.
+    pub limit: u32,
 }
 
 /// Why an object is not fully applied.

@@ -216,6 +216,22 @@ pub struct Flow {
     pub received: Option<Traffic>,
     /// The egress and ingress rules that decide it.
     pub rules: Vec<DecidingRule>,
+    /// The step of a chain that dropped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<DecidingStep>,
+}
+
+/// The step of a chain that dropped packets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DecidingStep {
+    /// The Chain.
+    pub chain: String,
+    /// The position in its steps, from 0.
+    pub index: usize,
+    /// The function's name, or `appliance`.
+    pub name: String,
+    /// The DNS or TLS server name that the function blocked, if it reported one.
+    pub blocked_name: Option<String>,
 }
 
 /// The counters of one direction.
@@ -246,6 +262,9 @@ pub struct CaptureRequest {
     /// Bytes kept of each packet.
     #[schema(minimum = 14, maximum = 262_144)]
     pub snaplen: Option<u32>,
+    /// Selects the packets: a classic BPF program, as `tcpdump -ddd -y EN10MB EXPRESSION` prints it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
 }
 
 /// `GET /v1/paths`.

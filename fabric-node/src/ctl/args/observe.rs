@@ -87,6 +87,7 @@ pub struct FlowsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   fabricctl capture shop/db -w db.pcapng --duration 1m
+  fabricctl capture shop/db -w db.pcapng 'tcp port 5432 and host 10.0.1.7'
   fabricctl capture shop/db -w - | tshark -r - -Y 'tcp.port == 5432'
 
 The capture ends at the first limit that it reaches, or with Ctrl-C.")]
@@ -109,6 +110,8 @@ pub struct CaptureArgs {
     /// Bytes to keep of each packet
     #[arg(short, long, value_name = "BYTES")]
     pub snaplen: Option<u32>,
+    /// Capture only the packets that match this tcpdump expression. Needs tcpdump on this machine
+    pub filter: Vec<String>,
 }
 
 fn seconds(text: &str) -> Result<u64, String> {

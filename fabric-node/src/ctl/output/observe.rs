@@ -4,7 +4,9 @@ use bytesize::ByteSize;
 use serde::Serialize;
 
 use super::tables::{grid, printable};
-use crate::api::types::observe::{Coverage, DecidingRule, Flow, Flows, ObjectChange, Trace, TracePath, Traffic};
+use crate::api::types::observe::{
+    Coverage, DecidingRule, DecidingStep, Flow, Flows, ObjectChange, Trace, TracePath, Traffic,
+};
 
 pub(crate) fn trace(trace: &Trace) -> String {
     let verdict = match (trace.allowed, trace.live) {
@@ -72,7 +74,13 @@ pub(crate) fn flows(flows: &[Flow]) -> String {
             traffic(it.sent),
             traffic(it.received),
             it.hosts.join(","),
-            or_dash(it.rules.iter().map(rule).reduce(|a, b| format!("{a}, {b}"))),
+            or_dash(
+                it.rules
+                    .iter()
+                    .map(rule)
+                    .chain(it.step.iter().map(step))
+                    .reduce(|a, b| format!("{a}, {b}")),
+            ),
         ]
     });
     let state = if flows.iter().any(|it| it.reason.is_some()) {
@@ -129,6 +137,17 @@ fn rule(it: &DecidingRule) -> String {
         it.policy.as_deref().unwrap_or("default"),
         word(it.direction),
         index.unwrap_or_default()
+    )
+}
+
+fn step(it: &DecidingStep) -> String {
+    let blocked = it.blocked_name.as_ref().map(|name| format!(" blocks {name}"));
+    format!(
+        "{} steps[{}] {}{}",
+        it.chain,
+        it.index,
+        it.name,
+        blocked.unwrap_or_default()
     )
 }
 

@@ -42,7 +42,10 @@ fn networks(spec: &RouterSpec) -> String {
 
 fn policy(spec: &SecurityPolicySpec) -> String {
     let head = [
-        ("Priority", spec.priority.to_string()),
+        (
+            "Priority",
+            format!("{}{}", spec.priority, if spec.protected { " (protected)" } else { "" }),
+        ),
         ("Endpoints", selector(&spec.applies_to)),
     ];
     let ingress = grid(
@@ -61,6 +64,7 @@ fn rows(rules: &[Rule]) -> impl Iterator<Item = Vec<String>> {
         let action = match rule.action {
             Action::Allow => "allow",
             Action::Deny => "deny",
+            Action::Reject => "reject",
             Action::Audit => "audit",
         };
         vec![
@@ -77,7 +81,8 @@ fn peer(peer: Option<&Peer>) -> String {
     match peer {
         None => "any".to_owned(),
         Some(Peer::Cidrs(cidrs)) if cidrs.is_empty() => "nobody".to_owned(),
-        Some(Peer::Cidrs(cidrs)) => joined(cidrs.iter()),
+        Some(Peer::Cidrs(cidrs)) if cidrs.except().is_empty() => joined(cidrs.iter()),
+        Some(Peer::Cidrs(cidrs)) => format!("{} except {}", joined(cidrs.iter()), joined(cidrs.except().iter())),
         Some(Peer::Selector(by)) => selector(by),
     }
 }

@@ -13,12 +13,12 @@ use membership::service::Mark;
 use overlay::admission::{Change, Outcome, admit};
 use overlay::catalogue::Catalogue;
 use overlay::manifest::Document;
-use overlay::object::Object;
+use overlay::object::{Object, Spec};
 use serde_json::json;
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 use self::plan::{Plan, Pruned};
+use super::blocking;
 use super::store::ObjectStore;
 use super::{privilege, replicas, version};
 use crate::api::backend::Author;
@@ -161,13 +161,16 @@ async fn plan<'a>(
 fn plan_on_snapshot(
     store: &ObjectStore,
     author: &Author,
-    objects: Vec<Object>,
+    mut objects: Vec<Object>,
     documents: &[Document],
     prune: bool,
 ) -> Result<Vec<Plan>, ApiError> {
     let mut catalogue = store.views.with_catalogue(Catalogue::clone);
+    if let Author::Restricted(..) = author {
+        inherit_quotas(&catalogue, &mut objects);
+    }
     let pruned = if prune {
-        plan::prune(&mut catalogue, &objects)?
+        plan::prune(&mut catalogue, author, &objects)?
     } else {
         Pruned::new()
     };
@@ -187,12 +190,15 @@ fn plan_on_snapshot(
     plan::plans(store, verdicts, pruned, documents)
 }
 
-/// Lets the runtime move its other tasks to another thread.
-fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
+/// A tenant's manifest need not repeat the quota that the admin has set.
+fn inherit_quotas(catalogue: &Catalogue, objects: &mut [Object]) {
+    for object in objects {
+        if let Spec::Domain(spec) = &mut object.spec
+            && spec.quota == Default::default()
+            && let Some(stored) = catalogue.domain(&object.domain).and_then(|it| it.spec.as_ref())
+        {
+            spec.quota = stored.quota;
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use membership::id::Label;
 use overlay::admission::order::{self, Batches};
+use overlay::admission::privilege::protected_objects;
 use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, hazards, selectors};
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::manifest::Document;
@@ -11,6 +12,7 @@ use overlay::name::DomainName;
 use overlay::object::{Kind, Object, Spec};
 
 use super::request::{admitted, title};
+use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::display;
 use crate::objects::store::ObjectStore;
@@ -28,7 +30,7 @@ pub(super) struct Plan {
 }
 
 /// Finds the stored objects that are missing from the manifests, and removes them from the snapshot `catalogue`.
-pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pruned, ApiError> {
+pub(super) fn prune(catalogue: &mut Catalogue, author: &Author, objects: &[Object]) -> Result<Pruned, ApiError> {
     let (mut parts, mut pruned) = (BTreeMap::<_, Vec<_>>::new(), Pruned::new());
     objects
         .iter()
@@ -41,7 +43,13 @@ pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pru
         }
         let gone = catalogue
             .domain(domain)
-            .map_or(Ok(Vec::new()), |it| admission::prune(it, &given))
+            .map_or(Ok(Vec::new()), |contents| {
+                let kept = match author {
+                    Author::Restricted(..) => stored_protected(domain, contents),
+                    _ => Vec::new(),
+                };
+                admission::prune(contents, &Vec::from_iter(given.iter().copied().chain(&kept)))
+            })
             .map_err(|error| match &error {
                 DeleteError::Needed { kind, name, dependants } if let [(user, user_name), ..] = &dependants[..] => {
                     ApiError::refused(format!(
@@ -56,6 +64,17 @@ pub(super) fn prune(catalogue: &mut Catalogue, objects: &[Object]) -> Result<Pru
         pruned.insert(domain.clone(), gone);
     }
     Ok(pruned)
+}
+
+fn stored_protected(domain: &DomainName, contents: &Contents) -> Vec<Object> {
+    let objects = protected_objects(contents).into_iter().filter_map(|(kind, name)| {
+        Some(Object {
+            domain: domain.clone(),
+            spec: contents.get(kind, &name)?,
+            name,
+        })
+    });
+    objects.collect()
 }
 
 pub(super) fn plans(

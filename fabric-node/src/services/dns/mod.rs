@@ -5,7 +5,7 @@ pub(super) mod reply;
 pub(super) mod zone;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use datapath::{Reason, ServiceSender};
@@ -19,12 +19,13 @@ use self::zone::Answer;
 use super::frame::{Envelope, Payload, Request};
 use super::tcp::Connection;
 use crate::reconcile::directory::{Directory, Workload};
+use crate::shares::Shares;
 
 /// TCP connections per endpoint.
 const CONNECTIONS_MAX: usize = 32;
 const FORWARDS_MAX: usize = 128;
 /// Each forwarded query has a socket, and the daemon must not run out of file descriptors.
-static HOST_FORWARDS: Semaphore = Semaphore::const_new(8192);
+static HOST_FORWARDS: LazyLock<Shares<u32>> = LazyLock::new(|| Shares::new(8192));
 /// Limits per connection on queries in progress and on queued packets.
 const PIPELINE: usize = 16;
 const PACKETS: usize = 64;
@@ -180,8 +181,11 @@ impl Session {
     /// Resolves the rest of the query through the forwarders. If that fails, the answer stays a SERVFAIL.
     async fn complete(&self, mut answer: Answer) -> Answer {
         if let Some((query, forwarders)) = answer.remaining.take() {
-            match (self.forwards.try_acquire(), HOST_FORWARDS.try_acquire()) {
-                (Ok(_endpoint), Ok(_host)) => forward::resolve(query, &forwarders, &mut answer.response).await,
+            match (
+                self.forwards.try_acquire(),
+                HOST_FORWARDS.try_acquire(&self.workload.id.domain),
+            ) {
+                (Ok(_endpoint), Some(_domain)) => forward::resolve(query, &forwarders, &mut answer.response).await,
                 _ => self.sender.count_drop(self.workload.id, Reason::ServiceBusy, 0),
             }
         }

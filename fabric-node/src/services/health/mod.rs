@@ -2,7 +2,7 @@
 
 mod probe;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use crate::reconcile::directory::Content;
 
 /// Delay that batches results, to limit the rate of fact writes.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Checks per second of one domain on one host.
+const RATE_MAX: f64 = 1000.0;
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The task of each target and its latest result. Load balancers with the same check share one.
@@ -38,7 +40,7 @@ pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, 
     let mut published = local.views.domains();
     loop {
         let (wanted, mut before) = (
-            targets(&local.context.reconcile.directory.read()),
+            throttle(targets(&local.context.reconcile.directory.read())),
             std::mem::take(&mut running),
         );
         for (_, target) in wanted.values().flatten() {
@@ -124,6 +126,30 @@ fn targets(content: &Content) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
         checked.for_each(|it| targets.entry(workload.domain.clone()).or_default().push(it));
     }
     targets
+}
+
+/// The factor by which a domain's checks on this host exceed [`RATE_MAX`], rounded up to a power of two so that it
+/// rarely changes. 1 if they do not.
+fn slowdown(targets: &[(Key, Target)]) -> u32 {
+    let distinct: HashSet<_> = targets.iter().map(|(_, it)| it).collect();
+    let rate: f64 = distinct.iter().map(|it| it.interval.as_secs_f64().recip()).sum();
+    ((rate / RATE_MAX).ceil() as u32).next_power_of_two()
+}
+
+/// Lengthens the intervals of each domain that exceeds its share.
+fn throttle(mut targets: BTreeMap<DomainName, Vec<(Key, Target)>>) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
+    for own in targets.values_mut() {
+        let factor = slowdown(own);
+        own.iter_mut().for_each(|(_, it)| it.interval *= factor);
+    }
+    targets
+}
+
+/// A message for the domain, if its checks on this host are throttled.
+pub(crate) fn excess(content: &Content, domain: &DomainName) -> Option<String> {
+    let factor = slowdown(targets(content).get(domain)?);
+    (factor > 1)
+        .then(|| format!("health checks exceed {RATE_MAX} per second, so their intervals are {factor} times as long"))
 }
 
 /// Writes the facts that differ. A target without a result keeps the published one, so that a restart changes nothing.

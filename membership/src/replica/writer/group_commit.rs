@@ -135,6 +135,9 @@ impl GroupCommit {
         if adds && !replica.quota_allows_versions(writer, all, all_bytes) {
             return Err(AuthorError::FullOfObjects);
         }
+        if adds && !replica.share_allows_versions(writer, scope, all, all_bytes) {
+            return Err(AuthorError::DomainFull);
+        }
         let dots: Vec<_> = versions
             .iter()
             .map(|version| (version.value().key.clone(), version.value().dot))

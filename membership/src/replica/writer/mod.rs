@@ -78,6 +78,9 @@ pub enum AuthorError {
          all domains; peers would drop its oldest writes: delete some, or write through another node"
     )]
     FullOfObjects,
+    /// The domain's objects fill its share of this node's storage quota.
+    #[error("this domain has used its share of the objects that a node can store: delete some")]
+    DomainFull,
     /// The batch has no writes.
     #[error("a batch without records")]
     Empty,

@@ -217,6 +217,27 @@ fn quota_is_enforced_again_at_startup() {
     assert_eq!(removed.sum::<usize>(), 115);
 }
 
+#[test]
+fn one_domain_cannot_use_up_a_nodes_quota() {
+    let host = Host::new(1);
+    let mut replica = Replica::default().with_limits(Limits {
+        versions: 1024,
+        ..Limits::default()
+    });
+    let stored = ["red", "blue", "green"].map(|name| {
+        let add = |n: &u64| {
+            let writes = || vec![write(&n.to_string(), Some("x"))];
+            match writer::intents(&replica, &host, &domain(name), "me", writes(), stamp(*n)) {
+                Ok(_) => drop(host.write_intents(&mut replica, &domain(name), *n, writes())),
+                Err(error) => return error != AuthorError::DomainFull,
+            }
+            true
+        };
+        (0..1024).take_while(add).count()
+    });
+    assert_eq!(stored, [384, 192, 96]);
+}
+
 /// An honest node refuses writes that its peers would not keep, but still allows deletions.
 #[test]
 fn writer_refuses_writes_above_its_quota() {
@@ -226,10 +247,11 @@ fn writer_refuses_writes_above_its_quota() {
         facts: 3,
         ..Limits::default()
     };
-    let mut replica = Replica::default().with_limits(limits);
+    let mut replica = Replica::default();
     for n in 0..30 {
         host.write_intents(&mut replica, &red, n, vec![write(&n.to_string(), Some("x"))]);
     }
+    replica = replica.with_limits(limits);
     let wants = |replica: &Replica, text| {
         writer::intents(replica, &host, &red, "me", vec![write("more", text)], stamp(99)).map(drop)
     };

@@ -53,6 +53,13 @@ FloatingIP red x gateway: out, address: 203.0.113.16 | used by Gateway out
 FloatingIP red x gateway: out, address: 203.0.113.17 | used by FloatingIP ip
 FloatingIP red x gateway: out, address: 203.0.113.18 | conflicts with LoadBalancer lb
 FloatingIP red x gateway: out, address: 203.0.113.19, endpoint: web | one per address family
+FloatingIP red x gateway: out, endpoint: web | one per address family
+FloatingIP red x gateway: out, innerAddress: 10.0.0.5 | 10.0.0.5 also has FloatingIP ip
+FloatingIP red x gateway: out, innerAddress: 10.0.0.1 | router address
+FloatingIP red x gateway: out, innerAddress: 10.0.0.100 | it belongs to a load balancer
+FloatingIP red x gateway: out, innerAddress: 10.9.0.1 | must be in a network of the gateway's router
+FloatingIP red x gateway: out, innerAddress: 'fd00::9' | of the same family
+FloatingIP red x gateway: out, innerAddress: 10.0.0.9, endpoint: web | either
 LoadBalancer red x WEB, addresses: [10.0.0.5] | used by Endpoint web
 LoadBalancer red x WEB, addresses: [10.0.0.1] | router address
 LoadBalancer red x WEB, addresses: [10.0.0.100] | 10.0.0.100:80 is also used by LoadBalancer lb
@@ -92,4 +99,67 @@ fn an_existing_fault_does_not_block_other_changes() {
         try_apply(&mut catalogue, &["Endpoint red db network: lan"]),
         "0 created"
     );
+}
+
+#[test]
+fn omitted_floating_addresses_are_free_stable_and_finite() {
+    let mut catalogue = base();
+    let addresses = |catalogue: &Catalogue| {
+        let all = catalogue.domain(&"red".parse().unwrap()).unwrap().floating_ips.values();
+        Vec::from_iter(all.map(|it| it.address))
+    };
+    // The pool has 16 addresses, of which the gateway, a floating IP and a load balancer use three.
+    let all = Vec::from_iter((0..13).map(|it| format!("FloatingIP red ip-{it} gateway: out")));
+    let all = Vec::from_iter(all.iter().map(String::as_str));
+    assert_eq!(try_apply(&mut catalogue, &all).matches("created").count(), 13);
+    let chosen = addresses(&catalogue);
+    assert_eq!(try_apply(&mut catalogue, &all).matches("unchanged").count(), 13);
+    assert_eq!(
+        try_apply(&mut catalogue, &["FloatingIP red ip gateway: out"]),
+        "0 configured"
+    );
+    assert_eq!(addresses(&catalogue), chosen);
+    let refused = try_apply(&mut catalogue, &["FloatingIP red more gateway: out"]);
+    assert!(
+        refused.contains("the addressPool of Gateway out has no free address"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn quota_refuses_only_growth_above_it() {
+    let policy = "SecurityPolicy red p appliesTo: {}, egress: [{action: deny}, {action: deny}]";
+    for (resource, used, object) in [
+        ("networks", 1, "Network red more subnets: [10.7.0.0/24]"),
+        ("endpoints", 1, "Endpoint red more network: lan"),
+        (
+            "rules",
+            2,
+            "SecurityPolicy red more appliesTo: {}, ingress: [{action: deny}]",
+        ),
+        (
+            "loadBalancerPorts",
+            2,
+            "LoadBalancer red more WEB, addresses: [10.0.0.101]",
+        ),
+        ("floatingIPs", 1, "FloatingIP red more gateway: out"),
+    ] {
+        let mut catalogue = base();
+        let quota = |limit: usize| format!("Domain red red quota: {{{resource}: {limit}}}");
+        assert_eq!(try_apply(&mut catalogue, &[policy]), "0 created");
+        assert_eq!(
+            try_apply(&mut catalogue, &[&quota(0), policy]),
+            "0 configured; 1 unchanged"
+        );
+        let refused = try_apply(&mut catalogue, &[&quota(used), object]);
+        let expected = format!(
+            "quota exceeded: the domain would use {} {resource}, and its quota is {used}",
+            used + 1
+        );
+        assert!(refused.starts_with("1 ") && refused.contains(&expected), "{refused}");
+        assert_eq!(
+            try_apply(&mut catalogue, &[&quota(used + 1), object]),
+            "0 configured; 1 created"
+        );
+    }
 }

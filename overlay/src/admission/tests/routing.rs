@@ -108,28 +108,24 @@ fn policy(name: &str, ported: usize, selecting: std::ops::Range<usize>) -> Strin
 }
 
 #[test]
-fn policies_over_the_rule_or_selector_limit_are_refused() {
+fn old_cluster_refuses_policies_over_its_rule_or_selector_limit() {
     let mut catalogue = red();
+    catalogue.small_policies = true;
     let most = [policy("a", 64, 0..0), policy("b", 63, 0..8)].join("\n---\n");
     assert_eq!(summarize(&apply(&mut catalogue, 2, &most)), ["0 created", "1 created"]);
     let refused = summarize(&admit(
         &catalogue,
         &objects(&format!("{{kind: Domain, name: red}}\n---\n{}", policy("c", 0, 0..1))),
     ));
-    let held = "the limits are 1024 and 256 (a rule counts once for each CIDR and each port range)";
-    assert_eq!(
-        refused,
-        [format!(
-            "1 spec: the domain's policies would have 1025 rules with 8 different selectors; {held}"
-        )]
-    );
+    assert_eq!(refused, [format!("1 spec: {}", Rule::TooManyRulesBefore7)]);
     let swapped = [policy("a", 0, 0..0), policy("c", 0, 0..200), policy("d", 0, 200..257)].join("\n---\n");
     let refused = summarize(&admit(&catalogue, &objects(&swapped)));
+    assert_eq!(refused, [format!("2 spec: {}", Rule::TooManyRulesBefore7)]);
+    let mut upgraded = catalogue.clone();
+    upgraded.small_policies = false;
     assert_eq!(
-        refused,
-        [format!(
-            "2 spec: the domain's policies would have 769 rules with 257 different selectors; {held}"
-        )]
+        summarize(&admit(&upgraded, &objects(&swapped))),
+        ["0 configured", "1 created", "2 created"]
     );
     // Simulate concurrent writes that exceed the limit. Shrinking a policy and changing other objects must still work.
     let one_more = objects(&policy("c", 0, 0..8)).remove(0);

@@ -4,12 +4,13 @@
 //!
 //! An endpoint is affected if its records changed, or if it shares or shared an exclusive resource with an affected
 //! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops of routes are always included. A policy
-//! change affects no endpoint if the selectors stay the same.
+//! change affects no endpoint, only the groups of their `identities`.
 //!
-//! Any other change (a network, router, selector or tunnel endpoint) requires a full compile, and
+//! Any other change (a network, router or tunnel endpoint) requires a full compile, and
 //! [`IncrementalState::affected_part`] returns `None`. A full compile can rebuild all state kept here.
 
 mod holdings;
+mod identities;
 mod part;
 mod records;
 
@@ -17,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::NodeId;
 
-use super::ruleset::Ruleset;
-use super::{compile, compile_part};
-use crate::forwarding::{Change, FdbEntry, Forwarding, Location};
-use crate::object::policy::Selector;
+use self::identities::Identities;
+use super::policies::{self, Policies};
+use super::{compile_all, compile_part};
+use crate::forwarding::{Change, FdbEntry, Forwarding, Identity, Location, Rule};
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use crate::view::View;
 
@@ -41,17 +42,18 @@ pub struct IncrementalState {
     secondary: BTreeMap<EndpointName, Vec<(Vni, Mac)>>,
     /// The number of endpoints in `primary`, per VNI and remote host.
     counts: BTreeMap<(Vni, NodeId), u32>,
-    holdings: Holdings,
-    /// The selector of each group.
-    selectors: Option<Vec<Selector>>,
+    pub(crate) holdings: Holdings,
+    policies: Policies,
+    identities: Identities,
 }
 
-/// The key and location of an FDB entry.
+/// The key, location and identity of an FDB entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PrimaryEntry {
     vni: Vni,
     mac: Mac,
     place: Location,
+    identity: Identity,
 }
 
 impl IncrementalState {
@@ -59,7 +61,7 @@ impl IncrementalState {
     /// `view`.
     #[must_use]
     pub fn start(view: &View, here: NodeId, holdings: Holdings) -> (Self, Forwarding) {
-        let forwarding = compile(view, here);
+        let (forwarding, policies) = compile_all(view, here, &BTreeSet::new());
         let mut followed = Self {
             here,
             forwarding: Forwarding {
@@ -70,6 +72,7 @@ impl IncrementalState {
                 domain: forwarding.domain.clone(),
                 default_policy: forwarding.default_policy,
                 encapsulation: forwarding.encapsulation,
+                connection_quota: forwarding.connection_quota,
                 networks: forwarding.networks.clone(),
                 routers: forwarding.routers.clone(),
                 rules: forwarding.rules.clone(),
@@ -82,18 +85,13 @@ impl IncrementalState {
             secondary: BTreeMap::new(),
             counts: BTreeMap::new(),
             holdings,
-            selectors: Ruleset::selectors(&view.policies),
+            policies,
+            identities: Identities::default(),
         };
         for (at, station) in &forwarding.stations {
-            followed.insert_entry(*at, station);
+            followed.insert_entry(*at, station, view);
         }
         (followed, forwarding)
-    }
-
-    /// Returns the resource index, which stays valid if only policies change.
-    #[must_use]
-    pub fn into_holdings(self) -> Holdings {
-        self.holdings
     }
 
     #[must_use]
@@ -105,12 +103,11 @@ impl IncrementalState {
     /// a full compile.
     pub fn recompile(&mut self, part: Part) -> Option<Change> {
         let elsewhere = self.other_local_networks(&part.names);
-        let compiled = compile_part(&part.view, self.here, &elsewhere);
+        let previous_rules = part.has_policies.then(|| self.replace_policies(&part.view)).flatten();
+        let compiled = compile_part(&part.view, self.here, &elsewhere, &self.policies);
         if !self.has_same_networks(&compiled) {
             return None;
         }
-        let previous_rules = (compiled.rules != self.forwarding.rules)
-            .then(|| std::mem::replace(&mut self.forwarding.rules, compiled.rules));
         let mut stations = BTreeMap::new();
         for name in &part.names {
             if let Some(gone) = self.remove_entry(name) {
@@ -125,7 +122,7 @@ impl IncrementalState {
         self.forwarding.routers = compiled.routers;
         self.forwarding.chains = compiled.chains;
         for (at, station) in compiled.stations {
-            self.insert_entry(at, &station);
+            self.insert_entry(at, &station, &part.view);
             stations.insert(at, Some(station));
         }
         self.holdings.replace(part.resources);
@@ -136,13 +133,23 @@ impl IncrementalState {
             zone: compiled.zone,
             ..self.forwarding.clone()
         };
-        let endpoints = part.names;
+        let selectors = previous_rules.is_some().then_some(&self.policies.selectors);
         Some(Change {
             forwarding,
-            endpoints,
+            endpoints: part.names,
             stations,
+            identities: self.identities.take_changes(selectors),
             previous_rules,
         })
+    }
+
+    /// Recompiles the policies. Returns the previous rules if they or their selectors have changed.
+    fn replace_policies(&mut self, view: &View) -> Option<Vec<Rule>> {
+        let (policies, rules) = policies::compile(view);
+        let previous = std::mem::replace(&mut self.policies, policies);
+        self.forwarding.default_policy = self.policies.default;
+        let differs = rules != self.forwarding.rules || previous.selectors != self.policies.selectors;
+        (differs && !self.forwarding.networks.is_empty()).then(|| std::mem::replace(&mut self.forwarding.rules, rules))
     }
 
     /// The networks with a local port of any endpoint that is not in `names`.
@@ -163,19 +170,29 @@ impl IncrementalState {
         numbers(compiled) == numbers(&self.forwarding)
     }
 
-    fn insert_entry(&mut self, (vni, mac): (Vni, Mac), station: &FdbEntry) {
-        let (endpoint, place) = (station.endpoint.clone(), station.place);
+    fn insert_entry(&mut self, (vni, mac): (Vni, Mac), station: &FdbEntry, view: &View) {
+        let (endpoint, place, identity) = (station.endpoint.clone(), station.place, station.identity);
         if station.sharing.as_ref().is_some_and(|sharing| sharing.secondary) {
             return self.secondary.entry(endpoint).or_default().push((vni, mac));
         }
         if let Location::Host(host) = place {
             *self.counts.entry((vni, host)).or_default() += 1;
         }
-        self.primary.insert(endpoint, PrimaryEntry { vni, mac, place });
+        self.identities.add(identity, &view.endpoints[&endpoint].spec.labels);
+        self.primary.insert(
+            endpoint,
+            PrimaryEntry {
+                vni,
+                mac,
+                place,
+                identity,
+            },
+        );
     }
 
     fn remove_entry(&mut self, endpoint: &EndpointName) -> Option<PrimaryEntry> {
         let gone = self.primary.remove(endpoint)?;
+        self.identities.remove(gone.identity);
         if let Location::Host(host) = gone.place
             && let Some(count) = self.counts.get_mut(&(gone.vni, host))
         {

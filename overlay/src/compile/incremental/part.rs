@@ -7,7 +7,6 @@ use membership::record::{Intent, Key};
 
 use super::holdings::{EndpointResources, Holdings, Resource, claimed_resource};
 use super::{IncrementalState, Records};
-use crate::compile::ruleset::Ruleset;
 use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
 use crate::types::name::EndpointName;
@@ -26,6 +25,8 @@ const PART_MAX: usize = 16_384;
 pub struct Part {
     pub(super) names: BTreeSet<EndpointName>,
     pub(super) view: View,
+    /// Whether a policy has changed. Otherwise `view` has none, which saves decoding them.
+    pub(super) has_policies: bool,
     pub(super) resources: BTreeMap<EndpointName, EndpointResources>,
 }
 
@@ -36,7 +37,7 @@ impl Part {
         &self.names
     }
 
-    /// The domain's view, restricted to the affected endpoints.
+    /// The domain's view, restricted to the affected endpoints. It has policies only if one of them has changed.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
@@ -47,8 +48,8 @@ impl IncrementalState {
     /// Collects the endpoints to recompile after the `touched` keys changed. `cluster` must be the one used for the
     /// last full compile. `verify` checks a claim's signatures.
     ///
-    /// Returns `None` if a full compile is needed: something other than endpoints or rules changed, both changed, or
-    /// the domain was deleted.
+    /// Returns `None` if a full compile is needed: something other than endpoints or policies changed, or the
+    /// domain was deleted.
     pub fn affected_part(
         &self,
         touched: &BTreeSet<Key>,
@@ -70,13 +71,15 @@ impl IncrementalState {
         if reach.claims.len() * touched.len() > 1 << 22 {
             return None;
         }
-        let only_policies = touched.iter().all(|key| &*key.kind == Kind::SecurityPolicy.as_str());
-        for key in touched.iter().filter(|_| !only_policies) {
+        for key in touched {
             reach.add_changed_key(key)?;
         }
-        let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Endpoint);
+        let has_policies = touched.iter().any(|key| &*key.kind == Kind::SecurityPolicy.as_str());
+        let others = Kind::ALL
+            .into_iter()
+            .filter(|kind| *kind != Kind::Endpoint && (has_policies || *kind != Kind::SecurityPolicy));
         let inputs: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
-        reach.add_next_hops(&inputs);
+        reach.add_next_hops();
         reach.add_chain_targets();
         reach.compute_closure()?;
         let about = reach.fact_keys();
@@ -92,13 +95,11 @@ impl IncrementalState {
             cluster,
             verify,
         )?;
-        if only_policies && Ruleset::selectors(&view.policies) != self.selectors {
-            return None;
-        }
         let names = reach.visited.keys().cloned().collect();
         Some(Part {
             names,
             view,
+            has_policies,
             resources: reach.visited,
         })
     }
@@ -128,9 +129,9 @@ impl AffectedSearch<'_> {
             Some(Subject::Host | Subject::LoadBalancer) => {}
             None => match Kind::of_key(key) {
                 Some((Kind::Endpoint, name)) => self.worklist.push(name),
-                Some(_) => return None,
                 // Keys of unknown kinds do not affect the view.
-                None => {}
+                Some((Kind::SecurityPolicy, _)) | None => {}
+                Some(_) => return None,
             },
         }
         Some(())
@@ -143,10 +144,9 @@ impl AffectedSearch<'_> {
     }
 
     /// Adds all next hop endpoints, because routes are recompiled on every change.
-    fn add_next_hops(&mut self, inputs: &[&Intent]) {
-        for version in inputs {
-            let body = version.body.as_ref().map(|body| Spec::decode(Kind::Router, body));
-            let (Some((Kind::Router, _)), Some(Ok(Spec::Router(router)))) = (Kind::of_key(&version.key), body) else {
+    fn add_next_hops(&mut self) {
+        for version in self.records.objects(Kind::Router.as_str()) {
+            let Some(Ok(Spec::Router(router))) = version.body.as_ref().map(|it| Spec::decode(Kind::Router, it)) else {
                 continue;
             };
             for target in router.routes.values() {

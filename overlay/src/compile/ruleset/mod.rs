@@ -7,23 +7,24 @@
 //! all versions to agree. All versions are evaluated together at the lowest priority. An undecodable version denies
 //! everything, because its selectors are unknown.
 
+mod selectors;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::selectors::Selectors;
 use crate::forwarding::{Direction, GROUPS_MAX, Group, Peer, Protocol, RULES_MAX, Rule};
 use crate::object::SecurityPolicySpec;
-use crate::object::kinds::endpoint::Labels;
 use crate::object::kinds::policy::{Action, Peer as PeerSpec, Rule as RuleSpec, Selector, Traffic};
 use crate::types::name::PolicyName;
 use crate::view::PolicyVersion;
 
 /// A domain's compiled rules and their selectors.
 #[derive(Debug, Default)]
-pub(crate) struct Ruleset<'a> {
+pub(crate) struct Ruleset {
     /// In the order of evaluation.
     pub(crate) rules: Vec<Rule>,
-    /// Each group's selector, indexed by group.
-    selectors: Vec<&'a Selector>,
+    pub(crate) selectors: Selectors,
 }
 
 /// The size of a domain's compiled rules.
@@ -36,9 +37,25 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    /// Whether the size is within the datapath's limits.
-    pub(crate) fn fits(self) -> bool {
-        self.groups <= GROUPS_MAX && self.rules <= RULES_MAX
+    /// The datapath's limits.
+    pub(crate) const MAX: Self = Self {
+        groups: GROUPS_MAX,
+        rules: RULES_MAX,
+    };
+    /// The limits of the unprotected policies. The rest is reserved, so that an admin can always add a protected one.
+    pub(crate) const UNPROTECTED_MAX: Self = Self {
+        groups: 30_000,
+        rules: 120_000,
+    };
+    /// The limits of nodes that do not support cluster version 7.
+    pub(crate) const MAX_BEFORE_7: Self = Self {
+        groups: 256,
+        rules: 1024,
+    };
+
+    /// Whether neither count exceeds that of `limit`.
+    pub(crate) fn is_within(self, limit: Self) -> bool {
+        self.groups <= limit.groups && self.rules <= limit.rules
     }
 
     /// Measures policies that have no concurrent versions.
@@ -53,9 +70,9 @@ impl Size {
     }
 }
 
-impl<'a> Ruleset<'a> {
+impl Ruleset {
     /// Compiles the policies. If they exceed the limits, returns their size as the error.
-    pub(crate) fn of(policies: &'a BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Result<Self, Size> {
+    pub(crate) fn of(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Result<Self, Size> {
         let runs = runs(policies);
         let mut size = Size::of(runs.iter().flat_map(|run| run.parts.iter().filter_map(Part::spec)));
         // An undecodable version becomes one deny rule in each direction.
@@ -64,33 +81,41 @@ impl<'a> Ruleset<'a> {
             .flat_map(|run| &run.parts)
             .filter(|part| part.spec().is_none())
             .count();
-        if !size.fits() {
+        if !size.is_within(Size::MAX) {
             return Err(size);
         }
         let mut builder = Builder::default();
         for run in &runs {
             builder.run(run);
         }
-        Ok(builder.done())
+        Ok(builder.set)
     }
+}
 
-    /// Each group's selector, or `None` if the policies exceed the limits.
-    pub(crate) fn selectors(policies: &'a BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Option<Vec<Selector>> {
-        Some(Self::of(policies).ok()?.selectors.into_iter().cloned().collect())
-    }
+/// A policy's place in the order of evaluation; the highest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    protected: bool,
+    number: u16,
+}
 
-    /// The groups of endpoints with these labels.
-    pub(crate) fn groups(&self, labels: &Labels) -> BTreeSet<Group> {
-        let selected = (0..)
-            .zip(&self.selectors)
-            .filter(|(_, selector)| selector.selects(labels));
-        selected.map(|(group, _)| group).collect()
+impl Priority {
+    const HIGHEST: Self = Self {
+        protected: true,
+        number: u16::MAX,
+    };
+
+    fn of(spec: &SecurityPolicySpec) -> Self {
+        Self {
+            protected: spec.protected,
+            number: spec.priority,
+        }
     }
 }
 
 /// The rules of one policy that are evaluated at one priority.
 struct Run<'a> {
-    priority: u16,
+    priority: Priority,
     policy: &'a PolicyName,
     /// How many versions the policy has.
     versions: u16,
@@ -133,19 +158,19 @@ fn runs(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<Run<'_>> {
 
 fn runs_of<'a>(policy: &'a PolicyName, versions: &'a [PolicyVersion]) -> Vec<Run<'a>> {
     let priority = |version: &PolicyVersion| match version {
-        PolicyVersion::Says(spec) => Some(spec.priority),
-        PolicyVersion::Unreadable => Some(u16::MAX),
+        PolicyVersion::Says(spec) => Some(Priority::of(spec)),
+        PolicyVersion::Unreadable => Some(Priority::HIGHEST),
         PolicyVersion::Deleted => None,
     };
-    let priorities: BTreeSet<u16> = versions.iter().filter_map(priority).collect();
+    let priorities: BTreeSet<Priority> = versions.iter().filter_map(priority).collect();
     let lowest = priorities.first().copied();
-    let run = |at: u16| {
+    let run = |at: Priority| {
         let all = Some(at) == lowest;
         let part = |(version, policy_version): (u16, &'a PolicyVersion)| {
             let what = match policy_version {
                 PolicyVersion::Says(spec) if all => Contribution::All(spec),
-                PolicyVersion::Says(spec) if spec.priority == at => Contribution::WithoutAudits(spec),
-                PolicyVersion::Unreadable if at == u16::MAX => Contribution::DenyAll,
+                PolicyVersion::Says(spec) if Priority::of(spec) == at => Contribution::WithoutAudits(spec),
+                PolicyVersion::Unreadable if at == Priority::HIGHEST => Contribution::DenyAll,
                 PolicyVersion::Says(_) | PolicyVersion::Unreadable | PolicyVersion::Deleted => return None,
             };
             Some(Part {
@@ -165,7 +190,7 @@ fn runs_of<'a>(policy: &'a PolicyName, versions: &'a [PolicyVersion]) -> Vec<Run
 
 #[derive(Default)]
 struct Builder<'a> {
-    set: Ruleset<'a>,
+    set: Ruleset,
     numbers: BTreeMap<&'a Selector, Group>,
 }
 
@@ -197,10 +222,10 @@ impl<'a> Builder<'a> {
                         action: rule.action,
                         ..denial(run, part.version, direction)
                     };
+                    let protocols = protocols(&rule.traffic);
                     for peer in self.peers(rule) {
                         resolved.peer = peer;
-                        let rules = protocols(&rule.traffic).into_iter();
-                        self.set.rules.extend(rules.map(|protocol| Rule {
+                        self.set.rules.extend(protocols.iter().cloned().map(|protocol| Rule {
                             protocol,
                             ..resolved.clone()
                         }));
@@ -214,22 +239,16 @@ impl<'a> Builder<'a> {
         match &rule.peer {
             None => vec![Peer::Any],
             Some(PeerSpec::Selector(selector)) => vec![Peer::Group(self.group(selector))],
-            Some(PeerSpec::Cidrs(cidrs)) => cidrs.iter().map(|prefix| Peer::Prefix(prefix.net())).collect(),
+            Some(PeerSpec::Cidrs(cidrs)) => cidrs.matched().into_iter().map(Peer::Prefix).collect(),
         }
     }
 
     /// Returns the selector's group index, allocating one if needed. The earlier size check guarantees that it fits.
     fn group(&mut self, selector: &'a Selector) -> Group {
-        let next = Group::try_from(self.set.selectors.len()).unwrap_or(Group::MAX);
-        let selectors = &mut self.set.selectors;
-        *self.numbers.entry(selector).or_insert_with(|| {
-            selectors.push(selector);
-            next
-        })
-    }
-
-    fn done(self) -> Ruleset<'a> {
-        self.set
+        *self
+            .numbers
+            .entry(selector)
+            .or_insert_with(|| self.set.selectors.add(selector))
     }
 }
 
@@ -267,7 +286,7 @@ fn protocols(traffic: &Traffic) -> Vec<Protocol> {
 /// The selectors that become groups.
 fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
     let subject = Some(&spec.applies_to).filter(|selector| !selector.is_empty());
-    let peers = spec_rules(spec).filter_map(|rule| match &rule.peer {
+    let peers = spec.rules.all().filter_map(|rule| match &rule.peer {
         Some(PeerSpec::Selector(selector)) => Some(selector),
         Some(PeerSpec::Cidrs(_)) | None => None,
     });
@@ -277,16 +296,13 @@ fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
 /// The number of compiled rules that a policy expands to.
 fn count(spec: &SecurityPolicySpec) -> usize {
     let peers = |rule: &RuleSpec| match &rule.peer {
-        Some(PeerSpec::Cidrs(cidrs)) => cidrs.len(),
+        Some(PeerSpec::Cidrs(cidrs)) => cidrs.matched().len(),
         Some(PeerSpec::Selector(_)) | None => 1,
     };
-    spec_rules(spec)
+    spec.rules
+        .all()
         .map(|rule| peers(rule) * protocols(&rule.traffic).len())
         .sum()
-}
-
-fn spec_rules(spec: &SecurityPolicySpec) -> impl Iterator<Item = &RuleSpec> {
-    spec.rules.ingress().iter().chain(spec.rules.egress())
 }
 
 #[cfg(test)]

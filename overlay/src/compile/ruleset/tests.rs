@@ -52,7 +52,7 @@ fn unreadable_version_denies_all_at_top_priority() {
         summarize(&beside),
         ["p 1/2 Deny Ingress", "p 1/2 Deny Egress", "p 0/2 Allow Ingress"]
     );
-    let top = ALLOW.replace("appliesTo", "priority: 65535, appliesTo");
+    let top = ALLOW.replace("appliesTo", "protected: true, priority: 65535, appliesTo");
     let same = policies(&[("p", &[valid_version(&top), PolicyVersion::Unreadable])]);
     assert_eq!(
         summarize(&same),
@@ -68,22 +68,43 @@ fn edit_concurrent_with_deletion_allows_nothing() {
 
 #[test]
 fn too_many_rules_are_rejected() {
-    let rules = |count: usize| vec!["{action: allow, protocol: tcp, ports: [1, 3, 5, 7]}"; count].join(", ");
-    let policy = |count: usize| valid_version(&format!("{{appliesTo: {{}}, ingress: [{}]}}", rules(count)));
-    let most = policies(&[("a", &[policy(128)]), ("b", &[policy(128)])]);
-    assert_eq!(Ruleset::of(&most).unwrap().rules.len(), RULES_MAX);
-    let more = policies(&[
-        ("a", &[policy(128)]),
-        ("b", &[policy(128)]),
-        ("c", &[valid_version(ALLOW)]),
+    let cidrs = Vec::from_iter((0..64).map(|it| format!("10.0.0.{it}"))).join(", ");
+    let rule = format!("{{action: allow, from: {{cidrs: [{cidrs}]}}, protocol: tcp, ports: [1, 3, 5, 7]}}");
+    let half = valid_version(&format!(
+        "{{appliesTo: {{}}, ingress: [{}]}}",
+        vec![rule; 256].join(", ")
+    ));
+    let with = |more: PolicyVersion| {
+        policies(&[
+            ("a", std::slice::from_ref(&half)),
+            ("b", std::slice::from_ref(&half)),
+            ("c", &[more]),
+        ])
+    };
+    assert_eq!(
+        Ruleset::of(&with(PolicyVersion::Deleted)).unwrap().rules.len(),
+        RULES_MAX
+    );
+    for (more, rules) in [
+        (valid_version(ALLOW), RULES_MAX + 1),
+        (PolicyVersion::Unreadable, RULES_MAX + 2),
+    ] {
+        assert_eq!(Ruleset::of(&with(more)).unwrap_err(), Size { groups: 0, rules });
+    }
+}
+
+#[test]
+fn protected_policies_come_first() {
+    let with = |fields: &str| valid_version(&ALLOW.replace("appliesTo", &format!("{fields}, appliesTo")));
+    let all = policies(&[
+        ("a", &[with("priority: 65535")]),
+        ("b", &[with("priority: 0, protected: true")]),
+        ("c", &[with("protected: true")]),
     ]);
-    assert_eq!(Ruleset::of(&more).unwrap_err(), Size { groups: 0, rules: 1025 });
-    let unreadable = policies(&[
-        ("a", &[policy(128)]),
-        ("b", &[policy(128)]),
-        ("c", &[PolicyVersion::Unreadable]),
-    ]);
-    assert_eq!(Ruleset::of(&unreadable).unwrap_err(), Size { groups: 0, rules: 1026 });
+    assert_eq!(
+        summarize(&all),
+        ["c 0/1 Allow Ingress", "b 0/1 Allow Ingress", "a 0/1 Allow Ingress"]
+    );
 }
 
 #[test]
@@ -97,16 +118,10 @@ fn equal_selectors_are_one_group() {
     };
     let most = policies(&[("a", &[selecting(0, 200)]), ("b", &[selecting(100, 256)])]);
     let ruleset = Ruleset::of(&most).unwrap();
-    assert_eq!(ruleset.selectors.len(), GROUPS_MAX);
-    let labels: Labels = serde_norway::from_str("{n: '150'}").unwrap();
-    assert_eq!(ruleset.groups(&labels), BTreeSet::from([150]));
-    let more = policies(&[("a", &[selecting(0, 200)]), ("b", &[selecting(100, 257)])]);
+    let groups = |labels| ruleset.selectors.groups(&serde_norway::from_str(labels).unwrap());
     assert_eq!(
-        Ruleset::of(&more).unwrap_err(),
-        Size {
-            groups: 257,
-            rules: 357
-        }
+        (groups("{n: '150'}"), groups("{n: '255'}")),
+        ([150].into(), [255].into())
     );
 }
 
@@ -115,12 +130,13 @@ fn computed_size_matches_compiled_rules() {
     for spec in [
         ALLOW,
         "{appliesTo: {matchLabels: {a: b}}, ingress: [{action: deny, from: {cidrs: []}}], egress: [{action: deny, to: {cidrs: [10.0.0.0/8, 'fd00::/8']}, protocol: tcp, ports: [1, 3-9]}]}",
+        "{appliesTo: {}, egress: [{action: reject, to: {cidrs: [10.0.0.0/8], except: [10.1.0.0/16]}}]}",
         "{appliesTo: {}, ingress: [{action: audit, from: {selector: {}}, protocol: icmp}, {action: audit, from: {selector: {}}, protocol: 47}]}",
     ] {
         let one = policies(&[("p", &[valid_version(spec)])]);
-        let ruleset = Ruleset::of(&one).unwrap();
+        let mut ruleset = Ruleset::of(&one).unwrap();
         let size = Size {
-            groups: ruleset.selectors.len(),
+            groups: usize::from(ruleset.selectors.add(&Selector::default())),
             rules: ruleset.rules.len(),
         };
         assert_eq!(Size::of([&policy(spec)]), size, "{spec}");

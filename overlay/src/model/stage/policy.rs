@@ -108,7 +108,7 @@ fn decide<'a>(
         }
         match rule.action {
             Action::Audit => audits.push(Audit::of(rule)),
-            Action::Deny => return Some(rule),
+            Action::Deny | Action::Reject => return Some(rule),
             Action::Allow => {
                 allowing.insert(rule.version);
                 if allowing.len() == usize::from(versions) {
@@ -156,7 +156,7 @@ fn matches_unknown_ports(rule: &Rule, what: MatchFields) -> bool {
         ),
         Protocol::Any | Protocol::Number(_) => (what, true),
     };
-    matches_protocol(&rule.protocol, example) && (rule.action == Action::Allow || rule.action == Action::Deny && all)
+    matches_protocol(&rule.protocol, example) && (rule.action == Action::Allow || rule.action != Action::Audit && all)
 }
 
 fn matches_protocol(protocol: &Protocol, what: MatchFields) -> bool {

@@ -13,7 +13,7 @@ use membership::id::{Label, NodeId};
 pub use self::path::{Path, Stage, Step, Tuple};
 pub use self::policy::{Check, Decision};
 use super::stage::owner::longest_match;
-use crate::compile::compile_part;
+use crate::compile::compile_all;
 use crate::forwarding::{FdbEntry, Forwarding, Location, Route, Segment};
 use crate::object::Kind;
 use crate::types::name::{Mac, NetworkName, Vni};
@@ -66,7 +66,7 @@ impl Tracer {
     /// Compiles the domain for a host that has all networks and no endpoint.
     #[must_use]
     pub fn new(view: View) -> Self {
-        let domain = compile_part(
+        let (domain, _) = compile_all(
             &view,
             NodeId::of_key(&[0; 32]),
             &view.networks.keys().cloned().collect(),

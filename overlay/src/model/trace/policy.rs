@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::{Path, Stage, Tracer, Tuple, Workload};
 use crate::compile::policies;
 use crate::forwarding::chain::StepAction;
-use crate::forwarding::condition::Report;
 use crate::forwarding::{Action, Direction, Group, Rule};
 use crate::model::stage::owner::NO_GROUPS;
 use crate::model::stage::policy::{End, MatchFields, deciding_rule};
@@ -39,15 +38,15 @@ impl Check {
     /// Whether all checks pass in another view of the domain. Returns `None` if that view lacks one of their endpoints.
     #[must_use]
     pub fn pass_in(checks: &[Self], view: &View) -> Option<bool> {
-        let (default, ruleset) = policies::compile(view, &mut Report::default());
+        let (policies, rules) = policies::compile(view);
         let groups = |end: &Option<EndpointName>| match end {
-            Some(name) => Some(ruleset.groups(&view.endpoints.get(name)?.spec.labels)),
+            Some(name) => Some(policies.selectors.groups(&view.endpoints.get(name)?.spec.labels)),
             None => Some(BTreeSet::new()),
         };
         checks.iter().try_fold(true, |all, it| {
             Some(
                 all & it
-                    .decide(&ruleset.rules, default, [&groups(&it.ends[0])?, &groups(&it.ends[1])?])
+                    .decide(&rules, policies.default, [&groups(&it.ends[0])?, &groups(&it.ends[1])?])
                     .allows,
             )
         })
@@ -127,12 +126,7 @@ impl Tracer {
 
     fn chains(&self, path: &mut Path, endpoint: &EndpointName, opposite: ChainDirection) {
         let labels = &self.view.endpoints[endpoint].spec.labels;
-        for (name, _) in self
-            .view
-            .chains
-            .iter()
-            .filter(|(_, it)| it.direction != opposite && it.applies_to.selects(labels))
-        {
+        for (name, _) in self.view.chains_of(labels, opposite) {
             for step in &self.domain.chains[name] {
                 let runs = match &step.action {
                     StepAction::Function(_) => true,

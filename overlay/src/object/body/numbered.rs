@@ -26,6 +26,11 @@ impl Spec {
         if matches!(self, Self::Network(spec) if spec.dhcp.as_ref().is_some_and(|it| !it.default_route)) {
             return (7, Some("dhcp.defaultRoute"));
         }
+        if let Self::SecurityPolicy(spec) = self
+            && let Some(feature) = spec.rule_feature()
+        {
+            return (7, Some(feature));
+        }
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
         newer

@@ -86,6 +86,7 @@ impl TryFrom<PolicyV1> for SecurityPolicySpec {
         let rules = Rules::new(rules(wire.ingress)?, rules(wire.egress)?);
         Ok(Self {
             priority: wire.priority,
+            protected: false,
             applies_to: wire.applies_to.try_into()?,
             rules: rules.map_err(SpecError::from)?,
             description: Default::default(),
@@ -138,7 +139,8 @@ impl From<&Rule> for RuleV1 {
     fn from(rule: &Rule) -> Self {
         let action = match rule.action {
             Action::Allow => ActionV1::Allow,
-            Action::Deny => ActionV1::Deny,
+            // A policy that rejects is never written in this version.
+            Action::Deny | Action::Reject => ActionV1::Deny,
             Action::Audit => ActionV1::Audit,
         };
         let peer = rule.peer.as_ref().map(|peer| match peer {

@@ -25,6 +25,9 @@ pub const STEPS_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ChainSpec {
+    /// If true, only an admin may write or delete the chain and what it uses, and it comes before all unprotected ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
     /// Selects the endpoints whose traffic passes through the chain.
     #[serde(deserialize_with = "present")]
     pub applies_to: Selector,
@@ -138,6 +141,7 @@ impl Definition for ChainSpec {
         Field::new(2, "direction"),
         Field::new(3, "steps"),
         Field::new(4, "description"),
+        Field::new(5, "protected").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("APPLIES TO", Cell::Selector("appliesTo")),

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use super::quota::Quota;
 use crate::function::Signer;
 use crate::object::SpecError;
 use crate::object::bounded::Bounded;
@@ -47,6 +48,9 @@ pub struct DomainSpec {
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub trusted_signers: Bounded<Signer, 32>,
+    /// Limits on what the domain may use. Only an admin may change them.
+    #[serde(skip_serializing_if = "Quota::is_empty")]
+    pub quota: Quota,
 }
 
 impl Definition for DomainSpec {
@@ -55,6 +59,7 @@ impl Definition for DomainSpec {
         Field::new(2, "defaultPolicy"),
         Field::new(3, "encapsulation"),
         Field::new(4, "trustedSigners").since(6),
+        Field::new(5, "quota").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::object::SpecError;
+use crate::types::hash::Hash;
 
 /// Up to 32 key-value pairs, sorted by key. Every host stores the labels of every endpoint, so they are boxed without
 /// spare capacity.
@@ -31,6 +32,12 @@ impl Labels {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// A hash of all pairs, never 0.
+    pub(crate) fn identity(&self) -> u64 {
+        let parts = Vec::from_iter(self.iter().flat_map(<[&str; 2]>::from));
+        Hash::of("labels", &parts).to_u64().max(1)
     }
 }
 

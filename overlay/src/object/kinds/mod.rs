@@ -11,5 +11,6 @@ pub(crate) mod labels;
 pub mod load_balancer;
 pub mod network;
 pub mod policy;
+mod quota;
 pub mod router;
 pub mod services;

@@ -53,6 +53,16 @@ pub(super) fn capture(world: &World) -> Result<()> {
     contains(&capture("--duration 4s -s 100", &ping)?, &[" 0 missed", "status: 0"])?;
     let echoes = tshark("icmp && frame.len == 1042 && frame.cap_len == 100 && frame.time_epoch > 1700000000")?;
     ensure!(echoes == 40, "{echoes} echoes");
+    contains(
+        &capture("--duration 2s icmp and src 10.1.0.13", &ping)?,
+        &["20 packets"],
+    )?;
+    exits(
+        &site,
+        2,
+        &format!("capture @/three -w {} port banana", file.path().display()),
+        &["invalid filter"],
+    )?;
     contains(&capture("-c 7", &ping)?, &["7 packets", "status: 0"])?;
     exits(
         &site,

@@ -75,7 +75,7 @@ impl Cluster {
             for map in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
                 harness.clear_map::<ConnectionKey, Connection>(map);
             }
-            for map in ["TRANSLATIONS", "NAT_HALF_OPEN"] {
+            for map in ["TRANSLATIONS", "NAT_HALF_OPEN", "NAT_CROWDED"] {
                 harness.clear_map::<ConnectionKey, Translation>(map);
             }
             harness.clear_map::<ConnectionKey, Choice>("CHOICES");
@@ -120,8 +120,16 @@ impl Cluster {
     pub(super) fn evict(&mut self) {
         for (harness, _) in &mut self.hosts {
             harness.clear_map::<ConnectionKey, Translation>("NAT_HALF_OPEN");
+            harness.clear_map::<ConnectionKey, Translation>("NAT_CROWDED");
             harness.clear_map::<ConnectionKey, Choice>("CHOICES");
             harness.clear_flows();
+        }
+    }
+
+    /// Uses up a rate limit of every endpoint.
+    pub(super) fn exhaust(&mut self, kind: u32) {
+        for (harness, _) in &mut self.hosts {
+            (1..64).for_each(|endpoint| harness.exhaust(endpoint, kind));
         }
     }
 

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use datapath_common::nat::SEARCH_FAILURES;
+use datapath_common::{LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
 use overlay::model::nat::{Connections, Flow, outcomes};
 
 use self::cluster::Cluster;
@@ -93,6 +94,27 @@ fn mid_stream_packet_of_a_migrated_client_gets_its_reply() {
         let received = send(&sent).unwrap();
         assert_eq!(send(&received.reversed()), Ok(sent.reversed()));
     }
+}
+
+#[test]
+fn scan_above_its_rate_evicts_no_other_translation() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    let waiting = outbound(&cluster, 50_000);
+    let received = cluster
+        .send(&waiting, Shape::Syn)
+        .map(|it| parse(it.party, &it.packet))
+        .unwrap();
+    cluster.exhaust(LIMIT_CONNECTIONS);
+    cluster.exhaust(LIMIT_TRANSLATIONS);
+    for port in 1024..6024 {
+        let scan = Flow {
+            destination: (addresses(0, INTERNAL)[0], 80).into(),
+            ..outbound(&cluster, port)
+        };
+        cluster.send(&scan, Shape::Syn).unwrap();
+    }
+    cluster.send(&received.reversed(), Shape::SynAck).unwrap();
 }
 
 /// Both ends may close at the same moment, and conntrack may then see only one FIN.

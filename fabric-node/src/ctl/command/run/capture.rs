@@ -4,6 +4,7 @@ use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use hyper::Method;
@@ -28,6 +29,25 @@ struct Sink<'a> {
     problem: Option<String>,
 }
 
+/// Compiles an expression with the user's own tcpdump, so that it means exactly what it means there.
+fn compile_filter(expression: &str) -> Result<Option<String>, Problem> {
+    if expression.trim().is_empty() {
+        return Ok(None);
+    }
+    let run = |program: &str| {
+        Command::new(program)
+            .args(["-ddd", "-y", "EN10MB", "--", expression])
+            .output()
+    };
+    let output = run("tcpdump").or_else(|_| run("/usr/sbin/tcpdump"));
+    let output = output.map_err(|error| Problem::Usage(format!("a filter needs tcpdump: {error}")))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    match output.status.success() {
+        true => Ok(Some(text(&output.stdout))),
+        false => Err(Problem::Usage(format!("invalid filter: {}", text(&output.stderr)))),
+    }
+}
+
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn capture(&mut self, args: CaptureArgs) -> Result<(), Problem> {
         if args.write == Path::new("-") && io::stdout().is_terminal() {
@@ -39,6 +59,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             max_bytes: Some(args.max_size.as_u64()),
             count: args.count,
             snaplen: args.snaplen.filter(|it| *it != 0),
+            filter: compile_filter(&args.filter.join(" "))?,
         });
         let (path, pause) = (
             format!("/v1/domains/{}/capture", args.endpoint.domain),

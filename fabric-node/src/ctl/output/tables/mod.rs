@@ -11,7 +11,7 @@ use super::expiry::time_left;
 use super::specs;
 use crate::api::types::{
     Applied, Attached, Condition, Deleted, Detached, Drop, FailMode, Function, FunctionHook, FunctionRemoved, Loss,
-    LostPeer, Object, Path, Peer, PeerState, Programmed,
+    LostPeer, Object, Path, Peer, PeerState, Programmed, QuotaUsage,
 };
 
 mod chain;
@@ -346,7 +346,18 @@ pub(crate) fn object(object: &Object) -> String {
         + &spec
         + &edge::sections(status)
         + &chain::steps(&status.steps)
+        + &quota(&status.quota)
         + &section("Conditions", &grid(&["REASON", "MESSAGE"], conditions))
+}
+
+fn quota(usage: &[QuotaUsage]) -> String {
+    let rows = usage
+        .iter()
+        .map(|it| vec![it.resource.clone(), it.used.to_string(), it.limit.to_string()]);
+    match usage {
+        [] => String::new(),
+        _ => section("Quota", &grid(&["RESOURCE", "USED", "LIMIT"], rows)),
+    }
 }
 
 fn manifest(spec: &serde_json::Value) -> String {

@@ -351,7 +351,9 @@ impl WriteOp {
         match made {
             Ok(Some(authored)) => Ok(BuildOutcome::Batch(authored)),
             Ok(None) => Ok(BuildOutcome::Nothing),
-            Err(AuthorError::FullOfFacts | AuthorError::FullOfObjects) if !commit.is_empty() => {
+            Err(AuthorError::FullOfFacts | AuthorError::FullOfObjects | AuthorError::DomainFull)
+                if !commit.is_empty() =>
+            {
                 Ok(BuildOutcome::Deferred)
             }
             Err(error) => Err(to_write_error(&error)),
@@ -381,6 +383,7 @@ fn to_write_error(error: &AuthorError) -> WriteError {
         | AuthorError::Full(_)
         | AuthorError::FullOfFacts
         | AuthorError::FullOfObjects
+        | AuthorError::DomainFull
         | AuthorError::Empty => WriteError::TooLarge(error.to_string()),
     }
 }

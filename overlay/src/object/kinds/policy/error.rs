@@ -1,6 +1,7 @@
 //! Validation errors for a SecurityPolicy.
 
 use super::ports::PortRange;
+use crate::types::prefix::Prefix;
 
 /// Why a SecurityPolicy is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +21,10 @@ pub enum PolicyError {
     /// A peer has neither or both of `selector` and `cidrs`.
     #[error("specify either `selector` or `cidrs`; omit the field to match any peer")]
     Peer,
+    #[error("`except` applies only to `cidrs`; to exclude endpoints, use a selector with NotIn")]
+    ExceptWithout,
+    #[error("{0} in `except` must be a smaller part of one of the `cidrs`")]
+    ExceptOutside(Prefix),
     /// The protocol is unknown.
     #[error("a protocol is any, tcp, udp, sctp, icmp, icmpv6 or a number from 0 to 255, not {0}")]
     Protocol(String),

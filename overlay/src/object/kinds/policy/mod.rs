@@ -1,9 +1,12 @@
 //! SecurityPolicy: ordered rules for the connections of the endpoints that it applies to.
 
+mod cidrs;
 mod error;
 mod ports;
 mod rule;
 mod selector;
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
@@ -15,9 +18,10 @@ use crate::object::SpecError;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::present::{optional, present};
 
+pub use cidrs::Cidrs;
 pub use error::PolicyError;
 pub use ports::{PortRange, Ports};
-pub use rule::{Action, Cidrs, Peer, Rule, Traffic};
+pub use rule::{Action, Peer, Rule, Traffic};
 pub use selector::{Requirement, Requirements, Selector, Test, Values};
 
 /// The name of the policy that denies everything during a large apply. It sorts first among those of the highest
@@ -30,6 +34,8 @@ pub const FENCE: &str = "0-apply-in-progress";
 pub struct SecurityPolicySpec {
     /// Policies with a higher priority are evaluated first, and equal ones in name order.
     pub priority: u16,
+    /// Only an admin may change the policy, and it is evaluated before all unprotected ones.
+    pub protected: bool,
     /// Selects the endpoints that the policy applies to.
     pub applies_to: Selector,
     pub rules: Rules,
@@ -44,6 +50,7 @@ impl Definition for SecurityPolicySpec {
         Field::new(3, "ingress"),
         Field::new(4, "egress"),
         Field::new(5, "description").since(7),
+        Field::new(6, "protected").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("PRIORITY", Cell::Spec("priority")),
@@ -56,13 +63,26 @@ impl Definition for SecurityPolicySpec {
 impl SecurityPolicySpec {
     /// The default priority.
     pub const PRIORITY: u16 = 1000;
+
+    /// A part of a rule that needs cluster version 7, if the policy has one.
+    pub(crate) fn rule_feature(&self) -> Option<&'static str> {
+        let find = |rules: &[Rule], action, except| {
+            rules.iter().find_map(|rule| match (rule.action, &rule.peer) {
+                (Action::Reject, _) => Some(action),
+                (_, Some(Peer::Cidrs(cidrs))) if !cidrs.except().is_empty() => Some(except),
+                _ => None,
+            })
+        };
+        find(self.rules.ingress(), "ingress.action", "ingress.from.except")
+            .or_else(|| find(self.rules.egress(), "egress.action", "egress.to.except"))
+    }
 }
 
-/// Up to 256 rules in total, each list in evaluation order.
+/// Up to 256 rules in total, each list in evaluation order. Clones share the lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules {
-    ingress: Vec<Rule>,
-    egress: Vec<Rule>,
+    ingress: Arc<[Rule]>,
+    egress: Arc<[Rule]>,
 }
 
 impl Rules {
@@ -71,7 +91,10 @@ impl Rules {
     /// Fails if the two lists together exceed [`Self::MAX`].
     pub fn new(ingress: Vec<Rule>, egress: Vec<Rule>) -> Result<Self, PolicyError> {
         match ingress.len() + egress.len() {
-            0..=Self::MAX => Ok(Self { ingress, egress }),
+            0..=Self::MAX => Ok(Self {
+                ingress: ingress.into(),
+                egress: egress.into(),
+            }),
             given => Err(PolicyError::Rules(given)),
         }
     }
@@ -87,6 +110,11 @@ impl Rules {
     pub fn egress(&self) -> &[Rule] {
         &self.egress
     }
+
+    /// The rules of both directions.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Rule> {
+        self.ingress.iter().chain(&*self.egress)
+    }
 }
 
 /// Stateful firewall rules for selected endpoints.
@@ -97,6 +125,9 @@ struct Raw {
     #[serde(default, deserialize_with = "optional")]
     #[schema(value_type = u16)]
     priority: Option<u64>,
+    /// If true, only an admin may write or delete the policy, and it is evaluated before all unprotected ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    protected: bool,
     /// Selects the endpoints that the policy applies to; `{}` selects all.
     #[serde(deserialize_with = "present")]
     applies_to: Selector,
@@ -123,6 +154,7 @@ impl TryFrom<Raw> for SecurityPolicySpec {
         let egress = raw.egress.into_iter().map(|Egress(rule)| rule).collect();
         Ok(Self {
             priority: u16::try_from(priority).map_err(|_| PolicyError::Priority(priority))?,
+            protected: raw.protected,
             applies_to: raw.applies_to,
             rules: Rules::new(ingress, egress)?,
             description: raw.description,
@@ -134,9 +166,10 @@ impl From<SecurityPolicySpec> for Raw {
     fn from(spec: SecurityPolicySpec) -> Self {
         Self {
             priority: Some(spec.priority.into()),
+            protected: spec.protected,
             applies_to: spec.applies_to,
-            ingress: spec.rules.ingress.into_iter().map(Ingress).collect(),
-            egress: spec.rules.egress.into_iter().map(Egress).collect(),
+            ingress: spec.rules.ingress.iter().cloned().map(Ingress).collect(),
+            egress: spec.rules.egress.iter().cloned().map(Egress).collect(),
             description: spec.description,
         }
     }

@@ -1,18 +1,15 @@
 //! A SecurityPolicy rule: its action, peer and protocol match.
 
-use std::collections::BTreeSet;
-use std::ops::Deref;
-
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::PolicyError;
+use super::cidrs::Cidrs;
 use super::ports::{PortRange, Ports, Scalar};
 use super::selector::Selector;
 use crate::object::SpecError;
 use crate::object::kinds::domain::Description;
 use crate::object::present::optional;
-use crate::types::prefix::Prefix;
 
 /// What a rule does with a connection that it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -25,6 +22,8 @@ pub enum Action {
     Deny,
     /// Count the connection and evaluate the next rule.
     Audit,
+    /// Drop the connection, and answer with a TCP reset or an ICMP error.
+    Reject,
 }
 
 /// A rule of either direction.
@@ -46,44 +45,6 @@ pub enum Peer {
     Selector(Selector),
     /// Any address in these prefixes. An empty list matches nothing.
     Cidrs(Cidrs),
-}
-
-/// Up to 64 distinct prefixes, sorted.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(try_from = "Vec<Prefix>", into = "Vec<Prefix>")]
-pub struct Cidrs(BTreeSet<Prefix>);
-
-impl Cidrs {
-    pub const MAX: usize = 64;
-}
-
-impl Deref for Cidrs {
-    type Target = BTreeSet<Prefix>;
-
-    fn deref(&self) -> &BTreeSet<Prefix> {
-        &self.0
-    }
-}
-
-impl TryFrom<Vec<Prefix>> for Cidrs {
-    type Error = SpecError;
-
-    fn try_from(given: Vec<Prefix>) -> Result<Self, SpecError> {
-        SpecError::limit("cidrs", Self::MAX, given.len())?;
-        let mut prefixes = BTreeSet::new();
-        for prefix in given {
-            if !prefixes.insert(prefix) {
-                return Err(SpecError::PrefixTwice(prefix));
-            }
-        }
-        Ok(Self(prefixes))
-    }
-}
-
-impl From<Cidrs> for Vec<Prefix> {
-    fn from(cidrs: Cidrs) -> Self {
-        cidrs.0.into_iter().collect()
-    }
 }
 
 /// The protocol and destination ports that a rule matches.
@@ -116,6 +77,10 @@ struct RawPeer {
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
     cidrs: Option<Cidrs>,
+    /// Parts of `cidrs` that the rule does not match.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
+    except: Option<Cidrs>,
 }
 
 impl TryFrom<RawPeer> for Peer {
@@ -123,8 +88,9 @@ impl TryFrom<RawPeer> for Peer {
 
     fn try_from(raw: RawPeer) -> Result<Self, PolicyError> {
         match (raw.selector, raw.cidrs) {
+            (_, None) if raw.except.is_some() => Err(PolicyError::ExceptWithout),
             (Some(selector), None) => Ok(Self::Selector(selector)),
-            (None, Some(cidrs)) => Ok(Self::Cidrs(cidrs)),
+            (None, Some(cidrs)) => cidrs.without(raw.except.unwrap_or_default()).map(Self::Cidrs),
             (None, None) | (Some(_), Some(_)) => Err(PolicyError::Peer),
         }
     }
@@ -136,7 +102,12 @@ impl From<Peer> for RawPeer {
             Peer::Selector(selector) => (Some(selector), None),
             Peer::Cidrs(cidrs) => (None, Some(cidrs)),
         };
-        Self { selector, cidrs }
+        let except = cidrs.as_ref().and_then(Cidrs::exceptions);
+        Self {
+            selector,
+            cidrs,
+            except,
+        }
     }
 }
 
@@ -145,7 +116,8 @@ impl From<Peer> for RawPeer {
 #[schema(as = PolicyRule)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Raw {
-    /// The action for matching connections; `audit` counts them and continues with the next rule.
+    /// The action for matching connections. `deny` drops them silently, and `reject` answers with a TCP reset or an
+    /// ICMP error. `audit` counts them and continues with the next rule.
     action: Action,
     /// The source, in ingress rules only; any if unset.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]

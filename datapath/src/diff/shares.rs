@@ -1,0 +1,118 @@
+//! Keeps a domain within its share of the maps that all domains fill.
+
+use datapath_common::{DOMAIN_ALLOW, Domain};
+
+use crate::error::Error;
+use crate::table::registry::{Entry, Operation, Size, Tables};
+
+/// Maps whose entries belong to the host, or of which a domain has only one.
+const EXEMPT: [&str; 5] = ["PEERS", "VTEPS", "HOST_ROUTES", "HOST_SHARES", "DOMAINS"];
+
+/// The most entries that a domain may hold while the other domains hold `others`: twice as many as stay free, not
+/// counting a reserve of an eighth. The reserve guarantees 128 domains a minimum.
+pub(crate) fn share(capacity: usize, others: usize) -> usize {
+    (capacity.saturating_sub(capacity / 8 + others) * 2 / 3).max(capacity / 1024)
+}
+
+/// The entries before and after an update of one domain.
+pub(crate) struct Growth<'a> {
+    /// The entries of all domains.
+    pub(crate) all: &'a Tables,
+    /// The entries that the update covers.
+    pub(crate) before: &'a Tables,
+    pub(crate) after: &'a Tables,
+}
+
+impl Growth<'_> {
+    /// Removes the insertions that exceed the domain's share, and returns [`Error::Full`] if there are any. A domain
+    /// keeps what it has. `own` yields the sizes of all its installed entries, and is called only if a map is crowded.
+    pub(crate) fn restrict(
+        &self,
+        capacities: &[Size],
+        own: impl Fn() -> Vec<Size>,
+        operations: &mut Vec<Operation>,
+    ) -> Result<(), Error> {
+        let (all, before, after) = (self.all.sizes(), self.before.sizes(), self.after.sizes());
+        let (own, mut result) = (std::cell::LazyCell::new(own), Ok(()));
+        for (
+            index,
+            &Size {
+                table,
+                entries: capacity,
+            },
+        ) in capacities.iter().enumerate()
+        {
+            let (total, growth) = (
+                all[index].entries,
+                after[index].entries.saturating_sub(before[index].entries),
+            );
+            if growth == 0 || EXEMPT.contains(&table) || total + growth <= capacity / 2 {
+                continue;
+            }
+            let held = own[index].entries;
+            let excess = growth.saturating_sub(share(capacity, total - held).saturating_sub(held));
+            if excess > 0 {
+                self.remove_insertions(table, excess, operations);
+                result = result.and(Err(Error::Full { table }));
+            }
+        }
+        result
+    }
+
+    /// An outdated policy must not stay in force, or a tenant could evade a new protected one by exceeding its share.
+    fn deny_if_outdated(&self) -> impl Iterator<Item = Operation> {
+        let outdated = self
+            .before
+            .domains
+            .iter()
+            .filter(|(id, old)| self.after.domains.get(id) != Some(old));
+        outdated.flat_map(|(&id, old)| {
+            let denying = Domain {
+                flags: old.flags & !DOMAIN_ALLOW,
+                egress_rules: 0,
+                ingress_rules: 0,
+                ..*old
+            };
+            [Operation::Put(Entry::Domain(id, denying)), Operation::Bump(old.slot)]
+        })
+    }
+
+    /// A missing entry only makes its target unreachable. A set must be complete, so without it the update ends after
+    /// its removals.
+    fn remove_insertions(&self, table: &str, count: usize, operations: &mut Vec<Operation>) {
+        let inserts =
+            |it: &Operation| matches!(it, Operation::Put(it) if it.table() == table && !self.all.has(it.key()));
+        if operations.iter().any(|it| inserts(it) && it.set_member().is_some()) {
+            let mut sets_begun = false;
+            operations.retain(|it| {
+                sets_begun |= it.set_member().is_some();
+                !sets_begun || matches!(it, Operation::Bump(_))
+            });
+            return operations.extend(self.deny_if_outdated());
+        }
+        let mut room = operations.iter().filter(|it| inserts(it)).count().saturating_sub(count);
+        operations.retain(|it| !inserts(it) || room.checked_sub(1).inspect(|left| room = *left).is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_domains_leave_room_for_others() {
+        let (capacity, mut total) = (65_536, 0);
+        let shares = Vec::from_iter((0..128).map(|_| {
+            let taken = share(capacity, total);
+            total += taken;
+            taken
+        }));
+        assert_eq!(shares[..3], [38_229, 12_743, 4248]);
+        assert!(shares.iter().all(|it| *it >= 64) && total <= capacity, "{total}");
+    }
+
+    #[test]
+    fn domains_that_together_fill_half_a_map_are_within_their_shares() {
+        assert!((0..=32_768).all(|others| share(65_536, others) >= 32_768 - others));
+    }
+}

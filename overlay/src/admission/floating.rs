@@ -1,0 +1,98 @@
+//! Chooses the addresses of floating IPs whose manifests have none.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use membership::id::Label;
+
+use super::contents::Contents;
+use crate::object::{FloatingIPSpec, GatewaySpec, Object, Spec};
+use crate::types::hash::Hash;
+
+/// Gives each such floating IP its stored address, or else a free one. If there is none, the address stays unset.
+pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], after: &mut Contents) {
+    let mut wanting = Vec::new();
+    for (_, object) in part {
+        let Spec::FloatingIP(given) = &object.spec else {
+            continue;
+        };
+        if given.address.is_unspecified() {
+            match before
+                .floating_ips
+                .get(&object.name)
+                .filter(|it| it.gateway == given.gateway)
+            {
+                Some(stored) => set_address(after, &object.name, stored.address),
+                None => wanting.push((&object.name, given)),
+            }
+        }
+    }
+    if wanting.is_empty() {
+        return;
+    }
+    let mut taken = taken_addresses(after);
+    for (name, given) in wanting {
+        let Some(gateway) = after.gateways.get(&given.gateway) else {
+            continue;
+        };
+        let v4 = family(after, gateway, given);
+        let free = gateway
+            .address_pool
+            .iter()
+            .filter(|it| Some(it.net().addr().is_ipv4()) == v4)
+            .flat_map(|prefix| addresses(prefix.net(), name))
+            .find(|it| !taken.contains(it));
+        if let Some(address) = free {
+            taken.insert(address);
+            set_address(after, name, address);
+        }
+    }
+}
+
+fn set_address(contents: &mut Contents, name: &Label, address: IpAddr) {
+    if let Some(spec) = contents.floating_ips.get_mut(name) {
+        spec.address = address;
+    }
+}
+
+fn taken_addresses(contents: &Contents) -> BTreeSet<IpAddr> {
+    let gateways = contents.gateways.values();
+    let own = gateways.flat_map(|it| it.snat_addresses.iter().chain(&*it.virtual_addresses));
+    let balancers = contents.balancers.values().flat_map(|it| it.addresses.iter());
+    let floating = contents.floating_ips.values().map(|it| &it.address);
+    own.chain(balancers).chain(floating).copied().collect()
+}
+
+/// The family to allocate from, as true for IPv4: that of the inner address, or else the first that the pool has and
+/// the endpoint can still use. An exhausted IPv4 pool therefore does not yield an IPv6 address.
+fn family(contents: &Contents, gateway: &GatewaySpec, given: &FloatingIPSpec) -> Option<bool> {
+    let endpoint = given.endpoint.as_ref();
+    let network = endpoint.and_then(|name| contents.networks.get(&contents.endpoints.get(name)?.network));
+    let is_in_pool = |v4: &bool| gateway.address_pool.iter().any(|it| it.net().addr().is_ipv4() == *v4);
+    let suits = |v4: &bool| {
+        let mut others = contents.floating_ips.values().filter(|it| !it.address.is_unspecified());
+        given.inner_address.is_none_or(|it| it.is_ipv4() == *v4)
+            && network.is_none_or(|(it, _)| it.subnets.iter().any(|subnet| subnet.ipv4().is_some() == *v4))
+            && !others.any(|it| endpoint.is_some() && it.endpoint.as_ref() == endpoint && it.address.is_ipv4() == *v4)
+    };
+    let mut pooled = [true, false].into_iter().filter(is_in_pool);
+    // If none suits, the checks explain why.
+    pooled.clone().find(suits).or_else(|| pooled.next())
+}
+
+/// All addresses of a prefix. They start at a hash of the name, so that concurrent writes on two nodes rarely choose
+/// the same one.
+fn addresses(prefix: IpNet, name: &Label) -> impl Iterator<Item = IpAddr> + use<> {
+    let mask = u128::MAX
+        .checked_shr(128 - u32::from(prefix.max_prefix_len() - prefix.prefix_len()))
+        .unwrap_or(0);
+    let start = Hash::of("floating", &[name.as_str()]).to_u128();
+    (0..=mask).map(move |step| {
+        let host = start.wrapping_add(step) & mask;
+        match prefix.network() {
+            IpAddr::V4(network) => Ipv4Addr::from_bits(network.to_bits() | host as u32).into(),
+            IpAddr::V6(network) => Ipv6Addr::from_bits(network.to_bits() | host).into(),
+        }
+    })
+}
