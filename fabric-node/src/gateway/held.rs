@@ -17,19 +17,22 @@ const TOTAL: usize = 4 * PER_ENDPOINT;
 /// How long a packet is buffered if the allocator does not know its endpoint yet. After that, TCP retransmits anyway.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// A packet with its domain's permit.
+type Buffered = (Punted, Share<u32>);
+
 /// The sending half of the buffer, which accepts punted packets.
 pub(crate) struct Hold {
-    queue: mpsc::Sender<(Punted, Share<u32>)>,
-    /// Divides the queue among the domains.
+    queue: mpsc::Sender<Buffered>,
+    /// Divides the buffer among the domains.
     shares: Shares<u32>,
     sender: Arc<ServiceSender>,
 }
 
 /// The receiving half of the buffer, which stores packets by endpoint until they are replayed.
 pub(crate) struct Held {
-    queue: mpsc::Receiver<(Punted, Share<u32>)>,
+    queue: mpsc::Receiver<Buffered>,
     sender: Arc<ServiceSender>,
-    waiting: std::collections::BTreeMap<u32, (Instant, Vec<Punted>)>,
+    waiting: std::collections::BTreeMap<u32, (Instant, Vec<Buffered>)>,
 }
 
 pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
@@ -61,24 +64,24 @@ impl Held {
     /// Waits for a packet. Cancel-safe.
     pub(super) async fn receive(&mut self) {
         match self.queue.recv().await {
-            Some((packet, _)) => self.keep(packet),
+            Some(packet) => self.keep(packet),
             None => std::future::pending().await,
         }
     }
 
-    fn keep(&mut self, packet: Punted) {
+    fn keep(&mut self, (packet, share): Buffered) {
         let (_, packets) = self
             .waiting
             .entry(packet.endpoint)
             .or_insert_with(|| (Instant::now(), Vec::new()));
         match packets.len() {
             PER_ENDPOINT => count_drop(&self.sender, &packet),
-            _ => packets.push(packet),
+            _ => packets.push((packet, share)),
         }
     }
 
     fn collect(&mut self) {
-        while let Ok((packet, _)) = self.queue.try_recv() {
+        while let Ok(packet) = self.queue.try_recv() {
             self.keep(packet);
         }
     }
@@ -89,18 +92,19 @@ impl Held {
         self.waiting.get(&endpoint).map_or(0, |(_, packets)| packets.len())
     }
 
-    /// Reinjects the buffered packets into the datapath. If `port_of` finds no interface for an endpoint, its packets
+    /// Reinjects the buffered packets of the endpoints that are not waiting for ports. If `port_of` finds no interface for an endpoint, its packets
     /// stay buffered for up to `PATIENCE` and are then dropped.
-    pub(super) fn replay(&mut self, port_of: impl Fn(u32) -> Option<PortId>) {
+    pub(super) fn replay(&mut self, is_waiting: impl Fn(u32) -> bool, port_of: impl Fn(u32) -> Option<PortId>) {
         self.collect();
         self.waiting.retain(|endpoint, (since, packets)| {
             match port_of(*endpoint) {
-                Some(port) => packets.iter_mut().for_each(|packet| {
+                _ if is_waiting(*endpoint) => return true,
+                Some(port) => packets.iter_mut().for_each(|(packet, _)| {
                     complete_checksum(&mut packet.frame);
                     self.sender.replay(port, &packet.frame);
                 }),
                 None if since.elapsed() < PATIENCE => return true,
-                None => packets.iter().for_each(|packet| count_drop(&self.sender, packet)),
+                None => packets.iter().for_each(|(packet, _)| count_drop(&self.sender, packet)),
             }
             false
         });

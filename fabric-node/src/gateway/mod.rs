@@ -1,5 +1,6 @@
 //! The daemon's part in gateways: failover, SNAT port blocks, draining and status.
 
+mod allocator;
 mod blocks;
 pub(crate) mod failover;
 pub(crate) mod held;
@@ -14,8 +15,8 @@ use datapath::{GatewayMonitor, NatTables, PortUse};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::allocator::Allocator;
 use self::held::Held;
-use self::ports::Allocator;
 use crate::endpoint::local::LocalEndpoints;
 
 pub(crate) async fn run(

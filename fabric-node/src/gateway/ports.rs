@@ -1,186 +1,109 @@
-//! Allocates SNAT port blocks for local endpoints. Each block is claimed from the anchors and published in a fact about
+//! Allocates SNAT port blocks for a domain's local endpoints. Each block is claimed from the anchors and published in a fact about
 //! its endpoint. `address_release` releases the blocks that appear in no such fact.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use datapath::{GATEWAY_INTERVAL, NatTables, PortUse};
+use datapath::PortUse;
 use membership::id::{NodeId, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::{FactWrite, Mark};
 use overlay::fact::{Content as _, FactKind};
 use overlay::forwarding::Location;
 use overlay::name::{DomainName, EndpointName};
-use overlay::object::Kind;
+use overlay::object::{GatewaySpec, Kind};
 use overlay::view::edge::{EdgeView, PortBlock, PortBlocks};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::blocks::Demand;
-use super::held::Held;
 use super::user::{Claims, User, place};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
+use crate::reconcile::directory::Workload;
 use crate::rpc;
 
 /// Minimum interval between periodic allocation passes, and between failed attempts to get more blocks.
-const REST: Duration = Duration::from_secs(2);
-/// The datapath punts packets for buffering only for this long after the allocator's last loop iteration. An endpoint
-/// that cannot get more ports is also excluded from buffering for this long.
-const HOLD: Duration = Duration::from_secs(4);
+pub(super) const REST: Duration = Duration::from_secs(2);
 /// How long a detached endpoint keeps its blocks.
 const GRACE: Duration = Duration::from_secs(60);
 
 /// An endpoint's local ID, and an address family (true for IPv4).
-type Family = (u32, bool);
+pub(super) type Family = (u32, bool);
+/// A domain's local endpoints behind a gateway, by local ID.
+pub(super) type Workloads = BTreeMap<u32, (Arc<Workload>, GatewaySpec)>;
 
-pub(super) struct Allocator<'a> {
+/// The port blocks of one domain on this host.
+pub(super) struct DomainPorts<'a> {
     local: &'a LocalEndpoints,
-    tables: &'a NatTables,
-    held: Held,
     used: watch::Receiver<PortUse>,
-    /// Unresolved port shortages, by endpoint and address family. The value is true if no port was free at all.
-    pressure: BTreeMap<Family, bool>,
-    /// When the allocator last failed to add blocks for each shortage.
-    stalled: BTreeMap<(Family, bool), Instant>,
-    users: BTreeMap<u32, User>,
+    pub(super) domain: DomainName,
+    pub(super) users: BTreeMap<u32, User>,
+    /// The shortages for the next pass. It leaves those that it could not resolve.
+    pub(super) shortages: BTreeMap<Family, Demand<'static>>,
+    /// The families to which the last pass has added blocks.
+    pub(super) grown: BTreeSet<Family>,
     /// This host's port block facts whose endpoint has left, each with the time at which that was noticed.
-    departed: BTreeMap<(DomainName, Key), Instant>,
+    departed: BTreeMap<Key, Instant>,
     /// The cluster's size at the last pass.
     members: usize,
 }
 
-impl<'a> Allocator<'a> {
-    pub(super) fn new(
-        local: &'a LocalEndpoints,
-        tables: &'a NatTables,
-        held: Held,
-        used: watch::Receiver<PortUse>,
-    ) -> Self {
+impl<'a> DomainPorts<'a> {
+    pub(super) fn new(local: &'a LocalEndpoints, used: watch::Receiver<PortUse>, domain: DomainName) -> Self {
         Self {
             local,
-            tables,
-            held,
             used,
-            pressure: BTreeMap::new(),
-            stalled: BTreeMap::new(),
+            domain,
             users: BTreeMap::new(),
+            shortages: BTreeMap::new(),
+            grown: BTreeSet::new(),
             departed: BTreeMap::new(),
             members: 0,
         }
     }
 
-    pub(super) async fn run(mut self) {
-        let (mut applied_state, mut passed) = (self.local.context.reconcile.applied(), Instant::now());
-        applied_state.mark_changed();
-        loop {
-            // If this fails, packets are dropped instead of held.
-            let _ = self.tables.permit_holding(HOLD);
-            let changed = tokio::select! {
-                biased;
-                applied = applied_state.changed() => match applied {
-                    Ok(()) => self.follow_users(),
-                    Err(_) => return,
-                },
-                () = self.held.receive() => false,
-                () = sleep(if self.users.is_empty() { REST } else { GATEWAY_INTERVAL }) => false,
-            };
-            self.relieve().await;
-            if changed || passed.elapsed() >= REST {
-                let members = self.local.membership.members().len();
-                let shrunk = members < std::mem::replace(&mut self.members, members);
-                for domain in self.local.views.domains() {
-                    self.try_pass(&domain, shrunk).await;
-                }
-                passed = Instant::now();
-            }
-        }
-    }
-
-    /// Gives more blocks to the endpoints that are short of ports, and replays the packets that waited.
-    async fn relieve(&mut self) {
-        self.stalled.retain(|_, since| since.elapsed() < REST);
-        self.pressure = self.tables.take_pressure().unwrap_or_default();
-        self.pressure.retain(|family, exhausted| {
-            self.users.contains_key(&family.0) && !self.stalled.contains_key(&(*family, *exhausted))
-        });
-        let domains: BTreeSet<_> = self
-            .pressure
-            .keys()
-            .map(|(endpoint, _)| self.users[endpoint].workload.domain.clone())
-            .collect();
-        for domain in &domains {
-            self.try_pass(domain, false).await;
-        }
-        for (family @ (endpoint, v4), exhausted) in std::mem::take(&mut self.pressure) {
-            self.stalled.insert((family, exhausted), Instant::now());
-            if let Some(user) = self.users.get_mut(&endpoint).filter(|_| exhausted) {
-                user.exhausted = Some(Instant::now());
-                // If this fails, replayed packets are punted again until the datapath's rate limit drops them.
-                let _ = self.tables.forbid_holding(user.workload.id, v4, HOLD);
-            }
-        }
-        self.held
-            .replay(|endpoint| Some(self.users.get(&endpoint)?.workload.id));
-    }
-
-    async fn try_pass(&mut self, domain: &DomainName, reclaim: bool) {
-        if !self
-            .local
-            .context
-            .reconcile
-            .applied()
-            .borrow()
-            .failures
-            .contains_key(domain)
-            && let Err(error) = self.pass(domain, reclaim).await
-        {
-            tracing::warn!(%domain, error = error.message, "cannot publish port blocks");
-        }
-    }
-
-    /// Refreshes the list of local endpoints behind a gateway. Returns whether one was added, or its configuration or
-    /// gateway changed.
-    fn follow_users(&mut self) -> bool {
+    /// Updates the users. Returns whether one was added, or its configuration or gateway changed.
+    pub(super) fn follow(&mut self, workloads: Option<&Workloads>) -> bool {
         let (mut before, mut changed) = (std::mem::take(&mut self.users), false);
-        let content = self.local.context.reconcile.directory.read();
-        for (number, workload) in content.workloads.iter().filter(|(_, it)| !it.port.options.standby) {
-            let Some((_, gateway)) = content
-                .domains
-                .get(&workload.domain)
-                .and_then(|it| it.edge.gateway_of(&workload.port.network))
-            else {
-                continue;
-            };
+        for (number, (workload, gateway)) in workloads.into_iter().flatten() {
             let known = before
                 .remove(number)
-                .filter(|it| it.gateway == gateway.spec && it.workload.port == workload.port);
+                .filter(|it| it.gateway == *gateway && it.workload.port == workload.port);
             changed |= known.is_none();
             let new = || User {
                 workload: workload.clone(),
-                gateway: gateway.spec.clone(),
+                gateway: gateway.clone(),
                 busy: Instant::now(),
                 peak: 0,
                 exhausted: None,
             };
             self.users.insert(*number, known.unwrap_or_else(new));
         }
-        drop(content);
-        self.local
-            .context
-            .reconcile
-            .directory
-            .write()
-            .ports
-            .retain(|number, _| self.users.contains_key(number));
         changed
+    }
+
+    /// Runs one pass, unless the domain cannot be applied on this host.
+    pub(super) async fn run_pass(mut self) -> Self {
+        let (domain, members) = (self.domain.clone(), self.local.membership.members().len());
+        let shrunk = members < std::mem::replace(&mut self.members, members);
+        let has_failed = {
+            let applied = self.local.context.reconcile.applied();
+            let applied = applied.borrow();
+            applied.failures.contains_key(&domain)
+        };
+        if !has_failed && let Err(error) = self.pass(&domain, shrunk).await {
+            tracing::warn!(%domain, error = error.message, "cannot publish port blocks");
+        }
+        self
     }
 
     /// Adjusts and publishes the blocks of a domain's local endpoints. With `reclaim`, first claims their current
     /// blocks again, because removing a node releases the claims that it made.
     async fn pass(&mut self, domain: &DomainName, reclaim: bool) -> Result<(), ApiError> {
         let (local, scope, mut seen) = (self.local, Scope::Domain(domain.clone()), EdgeView::default());
-        if self.users.values().any(|it| it.workload.domain == *domain) {
+        if !self.users.is_empty() {
             local
                 .membership
                 .read(|replica| replica.facts(&scope).for_each(|fact| _ = seen.read_fact(fact)));
@@ -200,7 +123,7 @@ impl<'a> Allocator<'a> {
             self.withdrawals(domain),
         );
         let (mut staged, mut grown) = (Vec::new(), BTreeSet::new());
-        for (&endpoint, user) in self.users.iter_mut().filter(|(_, it)| it.workload.domain == *domain) {
+        for (&endpoint, user) in &mut self.users {
             let (name, here) = (user.workload.name.clone(), local.membership.id());
             let (author, held) = seen
                 .blocks
@@ -210,10 +133,7 @@ impl<'a> Allocator<'a> {
                 claims.claim(held).await;
             }
             let used = user.ports_in_use(&self.used.borrow(), held);
-            let pressure = [false, true].map(|v4| match self.pressure.get(&(endpoint, v4))? {
-                true => Some(Demand::Exhausted(self.held.count(endpoint))),
-                false => Some(Demand::Scarce),
-            });
+            let pressure = [false, true].map(|v4| self.shortages.get(&(endpoint, v4)).copied());
             let blocks = user.adjust(held, &used, pressure, &mut claims).await;
             let is_new = |block: &PortBlock| !block.retiring && !held.contains(block);
             grown.extend(
@@ -245,11 +165,8 @@ impl<'a> Allocator<'a> {
         }
         let marks = self.publish(domain, &writes).await?;
         local.context.await_applied(&marks, Instant::now() + REST).await;
-        if !grown.is_empty() {
-            // Discard shortages reported before the new blocks existed. The datapath reports any that persist again.
-            let _ = self.tables.take_pressure();
-        }
-        self.pressure.retain(|family, _| !grown.contains(family));
+        self.shortages.retain(|family, _| !grown.contains(family));
+        self.grown = grown;
         Ok(())
     }
 
@@ -306,12 +223,7 @@ impl<'a> Allocator<'a> {
     /// enough ago for their new host to have taken over the blocks.
     fn withdrawals(&mut self, domain: &DomainName) -> Vec<FactWrite> {
         let (scope, here) = (Scope::Domain(domain.clone()), self.local.membership.id());
-        let users: BTreeSet<_> = self
-            .users
-            .values()
-            .filter(|it| it.workload.domain == *domain)
-            .map(|it| it.workload.name.as_str())
-            .collect();
+        let users: BTreeSet<_> = self.users.values().map(|it| it.workload.name.as_str()).collect();
         let gone: BTreeMap<Key, bool> = self.local.membership.read(|replica| {
             let exists = |key: &Key| {
                 replica
@@ -325,16 +237,9 @@ impl<'a> Allocator<'a> {
                 .map(|it| (it.key.clone(), exists(&it.key)))
                 .collect()
         });
-        self.departed
-            .retain(|(of, key), _| of != domain || gone.contains_key(key));
+        self.departed.retain(|key, _| gone.contains_key(key));
         let due = gone.into_iter().filter(|(key, exists)| {
-            !exists
-                || self
-                    .departed
-                    .entry((domain.clone(), key.clone()))
-                    .or_insert_with(Instant::now)
-                    .elapsed()
-                    >= GRACE
+            !exists || self.departed.entry(key.clone()).or_insert_with(Instant::now).elapsed() >= GRACE
         });
         due.map(|(key, _)| FactWrite { key, body: None }).collect()
     }

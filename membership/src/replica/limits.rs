@@ -33,6 +33,8 @@ pub(crate) struct Limits {
     pub(crate) fact_bytes: usize,
     pub(crate) versions: usize,
     pub(crate) version_bytes: usize,
+    /// The object versions that a domain may have regardless of its share.
+    pub(crate) domain_versions: usize,
 }
 
 impl Default for Limits {
@@ -42,6 +44,7 @@ impl Default for Limits {
             fact_bytes: FACT_BYTES_MAX,
             versions: VERSIONS_MAX,
             version_bytes: VERSION_BYTES_MAX,
+            domain_versions: 2048,
         }
     }
 }
@@ -81,14 +84,13 @@ impl Replica {
     /// leave as much free as it holds, besides a quarter of the quota for small domains.
     pub(crate) fn share_allows_versions(&self, node: NodeId, scope: &Scope, versions: usize, bytes: usize) -> bool {
         let (all, own) = (self.usage(node), self.usages.in_scope(node, scope));
-        let fits = |limit: usize, all: usize, own: usize| own <= limit / 512 || all + own <= limit - limit / 4;
+        let (own_versions, own_bytes) = (own.versions + versions, own.version_bytes + bytes);
+        let is_small = own_versions <= self.limits.domain_versions && own_bytes <= 512 * self.limits.domain_versions;
+        let fits = |limit: usize, all: usize, own: usize| all + own <= limit - limit / 4;
         *scope == Scope::System
-            || fits(self.limits.versions, all.versions + versions, own.versions + versions)
-                && fits(
-                    self.limits.version_bytes,
-                    all.version_bytes + bytes,
-                    own.version_bytes + bytes,
-                )
+            || is_small
+            || fits(self.limits.versions, all.versions + versions, own_versions)
+                && fits(self.limits.version_bytes, all.version_bytes + bytes, own_bytes)
     }
 
     /// Whether `node` stays within its quota if its facts in `scope` are replaced by this many facts and bytes.

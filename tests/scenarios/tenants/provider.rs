@@ -81,7 +81,7 @@ pub(super) fn quotas(lab: &Lab) -> Result<()> {
     ensure!(is_connected(&ends)?);
     root.apply(&domain("endpoints: 1, connections: 0"))?;
     ensure!(!is_connected(&ends)?);
-    editor.exits(0, "drops", &["connection_quota"])?;
+    root.exits(0, "drops", &["connection_quota"])?;
     editor
         .apply(&document("Endpoint", "capped", "e0", "network: lan, labels: {app: db}"))
         .context("over the quota")?;

@@ -222,6 +222,7 @@ fn one_domain_cannot_use_up_a_nodes_quota() {
     let host = Host::new(1);
     let mut replica = Replica::default().with_limits(Limits {
         versions: 1024,
+        domain_versions: 2,
         ..Limits::default()
     });
     let stored = ["red", "blue", "green"].map(|name| {
@@ -247,11 +248,10 @@ fn writer_refuses_writes_above_its_quota() {
         facts: 3,
         ..Limits::default()
     };
-    let mut replica = Replica::default();
+    let mut replica = Replica::default().with_limits(limits);
     for n in 0..30 {
         host.write_intents(&mut replica, &red, n, vec![write(&n.to_string(), Some("x"))]);
     }
-    replica = replica.with_limits(limits);
     let wants = |replica: &Replica, text| {
         writer::intents(replica, &host, &red, "me", vec![write("more", text)], stamp(99)).map(drop)
     };
