@@ -89,6 +89,7 @@ declare namespace Api {
     interface Rule {
         direction: string;
         allows: boolean;
+        rejects?: boolean;
         policy: string | null;
         index: number | null;
     }

@@ -75,12 +75,12 @@ export function stateCell({ state, reason, step }) {
     ];
 }
 
-/** Gives the outcome, because a flow does not say whether its rule's action is `deny` or `reject`. @param {Api.Flow} flow */
+/** @param {Api.Flow} flow */
 export function ruleLines({ rules }) {
-    return rules.map(({ direction, allows, policy, index }) => small(
+    return rules.map(({ direction, allows, rejects, policy, index }) => small(
         policy ? objectLink("SecurityPolicy", policy) : "default",
         policy ? ` ${direction}[${index}]` : ` ${direction}`,
-        allows ? ": allowed" : ": denied"));
+        allows ? ": allowed" : rejects ? ": rejected" : ": denied"));
 }
 
 /** @param {string} kind @param {string} name */

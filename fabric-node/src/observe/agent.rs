@@ -49,7 +49,7 @@ pub(super) enum Call {
     ChainProblems(Label),
     /// Returns the domain's `HostUsage`. It needs cluster version 7, as do the following calls.
     Usage(Label),
-    /// Like `Flows`, but each record comes with its `Option<DecidingStep>`.
+    /// Like `Flows`, but each record comes with its `Option<DecidingStep>`, and whether its denying rule rejects.
     FlowsWithSteps(Label, Filter),
 }
 
@@ -127,10 +127,12 @@ impl Agent {
                 gateways::reports(&self.node.reconcile.directory),
             )),
             Call::Flows(domain, filter) => self.flows(&domain, filter).await.and_then(encode),
-            Call::FlowsWithSteps(domain, filter) => self
-                .flows(&domain, filter)
-                .await
-                .and_then(|(records, more)| encode((Vec::from_iter(records.iter().map(|it| (it, &it.step))), more))),
+            Call::FlowsWithSteps(domain, filter) => self.flows(&domain, filter).await.and_then(|(records, more)| {
+                let complete = records
+                    .iter()
+                    .map(|it| (it, &it.step, it.rules.iter().any(|rule| rule.rejects)));
+                encode((Vec::from_iter(complete), more))
+            }),
             Call::Usage(domain) => self.host_usage(&domain).await.and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,

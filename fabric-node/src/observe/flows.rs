@@ -99,7 +99,10 @@ async fn ask_hosts(
         .call_all::<(Vec<_>, bool)>(hosts, &call, coverage)
         .await
         .into_iter();
-    let join = |(record, step): (Record, _)| Record { step, ..record };
+    let join = |(mut record, step, rejects): (Record, _, bool)| {
+        record.rules.iter_mut().for_each(|it| it.rejects = rejects);
+        Record { step, ..record }
+    };
     answers
         .map(|(host, (records, more))| (host, (records.into_iter().map(join).collect(), more)))
         .collect()

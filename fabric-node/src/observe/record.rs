@@ -146,6 +146,7 @@ impl From<Decision> for DecidingRule {
         Decision {
             direction,
             allows,
+            rejects,
             rule,
         }: Decision,
     ) -> Self {
@@ -158,6 +159,7 @@ impl From<Decision> for DecidingRule {
         Self {
             direction,
             allows,
+            rejects,
             policy,
             index,
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use datapath::{Datapath, Observed};
-use overlay::forwarding::{Change, Direction};
+use overlay::forwarding::{Action, Change, Direction};
 use overlay::model::trace::Decision;
 use overlay::name::{DomainName, PolicyName};
 
@@ -17,10 +17,17 @@ const SETS_KEPT: usize = 32;
 const RULES_KEPT: usize = 65_536;
 const DIRECTIONS: [Direction; 2] = [Direction::Egress, Direction::Ingress];
 
+#[derive(Debug)]
+struct NamedRule {
+    policy: PolicyName,
+    number: u16,
+    action: Action,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct LocalIds {
     pub(crate) domain: u32,
-    sets: [BTreeMap<u32, Vec<(PolicyName, u16)>>; 2],
+    sets: [BTreeMap<u32, Vec<NamedRule>>; 2],
     /// The steps of all chains, by ID.
     steps: BTreeMap<u32, DecidingStep>,
 }
@@ -67,7 +74,16 @@ impl LocalIds {
                 known.pop_first();
             }
             let rules = forwarding.rules.iter().filter(|it| it.direction == direction);
-            known.insert(set, rules.map(|it| (it.policy.clone(), it.number)).collect());
+            known.insert(
+                set,
+                rules
+                    .map(|it| NamedRule {
+                        policy: it.policy.clone(),
+                        number: it.number,
+                        action: it.action,
+                    })
+                    .collect(),
+            );
         }
     }
 
@@ -84,7 +100,7 @@ impl LocalIds {
     pub(crate) fn decisions(&self, seen: &Observed) -> impl Iterator<Item = Decision> {
         (0..2).filter_map(|side| {
             let rule = match seen.rules[side]? {
-                (set, Some(index)) => Some(self.sets[side].get(&set)?.get(index as usize)?.clone()),
+                (set, Some(index)) => Some(self.sets[side].get(&set)?.get(index as usize)?),
                 (_, None) => None,
             };
             // Evaluation stops at a denial.
@@ -92,7 +108,8 @@ impl LocalIds {
             Some(Decision {
                 direction: DIRECTIONS[side],
                 allows,
-                rule,
+                rejects: rule.is_some_and(|it| it.action == Action::Reject),
+                rule: rule.map(|it| (it.policy.clone(), it.number)),
             })
         })
     }

@@ -27,6 +27,8 @@ pub struct Catalogue {
     pub exclusive_sources: bool,
     /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
     pub small_policies: bool,
+    /// Pool addresses that another node may be giving to a floating IP. They are chosen only if no other is free.
+    pub contested: BTreeSet<IpAddr>,
     /// Tunnel and advertised addresses of all nodes.
     pub node_addresses: Arc<BTreeSet<IpAddr>>,
 }

@@ -1,6 +1,7 @@
 //! Computes a domain's objects after an apply. The given objects replace the stored ones. An omitted VNI or MAC address
 //! keeps its stored value, or is allocated. If allocation fails, the field stays unset and [`super::rules`] reports it.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use membership::hlc::Stamp;
@@ -19,6 +20,7 @@ pub(super) fn fill(
     before: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
+    contested: &BTreeSet<IpAddr>,
 ) -> (Contents, Holders) {
     let mut after = before.clone();
     for (_, object) in part {
@@ -30,7 +32,7 @@ pub(super) fn fill(
         after.insert(object.name.clone(), object.spec.clone(), stamp);
     }
     fill_vnis(domain, before, part, vnis, &mut after);
-    floating::fill(before, part, &mut after);
+    floating::fill(before, part, contested, &mut after);
     let mut holders = Holders::new(&after, part.len());
     for (_, object) in part {
         if let Spec::Endpoint(given) = &object.spec {

@@ -11,7 +11,7 @@ use crate::object::{FloatingIPSpec, GatewaySpec, Object, Spec};
 use crate::types::hash::Hash;
 
 /// Gives each such floating IP its stored address, or else a free one. If there is none, the address stays unset.
-pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], after: &mut Contents) {
+pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], contested: &BTreeSet<IpAddr>, after: &mut Contents) {
     let mut wanting = Vec::new();
     for (_, object) in part {
         let Spec::FloatingIP(given) = &object.spec else {
@@ -42,8 +42,9 @@ pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], after: &mut Con
             .iter()
             .filter(|it| Some(it.net().addr().is_ipv4()) == v4)
             .flat_map(|prefix| addresses(prefix.net(), name))
-            .find(|it| !taken.contains(it));
-        if let Some(address) = free {
+            .filter(|it| !taken.contains(it));
+        let candidates = free.take(contested.len() + 1);
+        if let Some(address) = candidates.min_by_key(|it| contested.contains(it)) {
             taken.insert(address);
             set_address(after, name, address);
         }

@@ -7,7 +7,7 @@ use membership::id::Label;
 use super::contents::Contents;
 use super::{Change, Outcome};
 use crate::object::chain::{ChainDirection, ChainSpec, STEPS_MAX};
-use crate::object::{Kind, Spec};
+use crate::object::{EndpointSpec, Kind, Spec};
 
 /// One message for each hazard.
 #[must_use]
@@ -17,7 +17,7 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
         BTreeMap::from_iter(&before.functions),
     );
     let (mut endpoints, mut domain, mut warnings) = (BTreeMap::new(), None, Vec::new());
-    let mut changes_chain = false;
+    let (mut changes_chain, mut inner_addresses) = (false, Vec::new());
     for Change { object, .. } in changes.iter().filter(|it| it.outcome != Outcome::Unchanged) {
         match &object.spec {
             Spec::Domain(spec) => domain = Some(spec),
@@ -28,7 +28,23 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
                 chains.insert(&object.name, spec);
                 warnings.extend(taken_ports(before, spec));
             }
+            Spec::FloatingIP(spec) => inner_addresses.extend(spec.inner_address.map(|it| (&object.name, it))),
             _ => {}
+        }
+    }
+    for (name, address) in inner_addresses {
+        let may_use = |it: &EndpointSpec| {
+            it.addresses.contains(&address) || it.allowed_addresses.iter().any(|it| it.net().contains(&address))
+        };
+        if !endpoints
+            .values()
+            .copied()
+            .chain(before.endpoints.values())
+            .any(may_use)
+        {
+            warnings.push(format!(
+                "no endpoint lists {address}, the innerAddress of FloatingIP {name}"
+            ));
         }
     }
     for (name, function) in functions {

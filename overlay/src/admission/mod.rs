@@ -143,7 +143,7 @@ fn admit_domain(
     if !refusals.is_empty() {
         return Err(refusals);
     }
-    let (after, holders) = fill::fill(domain, before, part, vnis);
+    let (after, holders) = fill::fill(domain, before, part, vnis, &catalogue.contested);
     let mut refusals = rules::check(
         domain,
         before,

@@ -1,11 +1,12 @@
 //! `action: reject` refuses a client at once, wherever the rule is enforced.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually};
-use fabric_tests::netns::{Netns, inside};
+use fabric_tests::netns::{self, Netns};
+use fabric_tests::sandbox::lacks;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::object;
 
@@ -43,6 +44,22 @@ fn refusals(world: &World) -> Result<()> {
     policy("ingress: [{action: reject}]")?;
     is_refused(outside, site.floating()).context("to a floating IP")?;
     is_refused(outside, site.public()).context("to an external load balancer")?;
+    site.shows("flows --dropped", &["p ingress[0] reject"])?;
+
+    policy("ingress: [{action: allow}]")?;
+    let mut open = netns::inside(&client.name, || Ok(TcpStream::connect((NICS[2].addresses()[0], PORT))?))?;
+    open.set_read_timeout(Some(DEADLINE))?;
+    policy("ingress: [{action: reject}]")?;
+    open.write_all(b"G")?;
+    ensure!(
+        open.read(&mut [0])
+            .is_err_and(|it| it.kind() == ErrorKind::ConnectionReset)
+    );
+    policy("ingress: [{action: allow}]")?;
+    lacks(
+        &site.ctl("fab3", &format!("flows --port {}", open.local_addr()?.port()))?,
+        &["established"],
+    )?;
 
     policy("egress: [{action: reject, to: {cidrs: [10.0.0.0/8, 'fd00::/8'], except: [10.2.0.0/16, 'fd02::/64']}}]")?;
     is_refused(client, NICS[2].addresses())?;
@@ -53,7 +70,7 @@ fn refusals(world: &World) -> Result<()> {
 /// TCP gets a reset without a retransmission, and UDP an ICMP error.
 fn is_refused(from: &Netns, to: Dual) -> Result<()> {
     to.into_iter().try_for_each(|ip: IpAddr| {
-        let outcome = inside(&from.name, || {
+        let outcome = netns::inside(&from.name, || {
             Ok(TcpStream::connect_timeout(&SocketAddr::new(ip, PORT), DEADLINE))
         })?;
         let kind = outcome.err().map(|it| it.kind());

@@ -46,6 +46,10 @@ pub(crate) fn limits() -> ExitCode {
             provider::protected,
         ),
         step("an_editor_uses_only_the_gateway_pool", provider::self_service),
+        step(
+            "two_nodes_choose_different_floating_addresses",
+            provider::concurrent_allocation,
+        ),
         step("a_tenant_cannot_exhaust_a_shared_resource", shares::fill_each),
     ];
     on("limits", || Lab::pair("limits", Underlay::Ipv4), steps)

@@ -1,5 +1,8 @@
 //! What a provider sets for a tenant: quotas, protected objects and an address pool.
 
+use std::collections::BTreeSet;
+use std::thread;
+
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
 use fabric_tests::deadline::{DEADLINE, eventually};
@@ -165,5 +168,34 @@ pub(super) fn self_service(lab: &Lab) -> Result<()> {
         editor.exits(REFUSED, "apply -f m.yaml", &[cause])?;
     }
     editor.ok("delete floatingip pooled/www")?;
-    editor.apply(&floating("more", "")).map(drop)
+    editor.apply(&floating("more", ""))?;
+    editor.write("m.yaml", floating("more", "innerAddress: 10.2.7.7"))?;
+    editor
+        .exits(0, "apply -f m.yaml", &["no endpoint lists 10.2.7.7"])
+        .map(drop)
+}
+
+pub(super) fn concurrent_allocation(lab: &Lab) -> Result<()> {
+    let root = Shell::root(lab)?;
+    root.apply(&(manifest("racing", 0, "web") + &gateway("racing", 3).replace("4/31", "32/27")))?;
+    thread::scope(|scope| {
+        let writers = ["fab1", "fab2"].map(|host| {
+            let manifest = String::from_iter(
+                (0..14).map(|n| document("FloatingIP", "racing", &format!("{host}-{n}"), "gateway: out")),
+            );
+            scope.spawn(move || lab.must_apply(host, &manifest))
+        });
+        writers
+            .into_iter()
+            .try_for_each(|it| it.join().ok().context("a writer panicked")?)
+    })?;
+    let all = root.json("get floatingips -d racing")?;
+    let addresses = BTreeSet::from_iter(
+        all.as_array()
+            .context("no list")?
+            .iter()
+            .map(|it| it["spec"]["address"].as_str()),
+    );
+    ensure!(addresses.len() == 28, "{addresses:?}");
+    Ok(())
 }

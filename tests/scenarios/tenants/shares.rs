@@ -202,8 +202,10 @@ fn connections(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
 
 /// More requests than the daemon handles at once, whose bodies never arrive.
 fn requests(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
+    // Handshakes are limited per client address, so the tenant has its own.
     let urls = "https://192.0.2.1:7791/v1/apply?[1-260]";
-    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate --parallel-max 260 --retry 30 --retry-all-errors --retry-delay 1 -d {} -H Content-Length:99";
+    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate --parallel-max 260 --interface 127.0.0.2 \
+        --retry 30 --retry-all-errors --retry-delay 1 -d {} -H Content-Length:99";
     let curl = Running::start(hog.shell.command("curl", &format!("{options} {urls}")))?;
     eventually("the user is refused", || {
         ensure!(hog.shell.ok("get domains").is_err(), "it has a connection left");

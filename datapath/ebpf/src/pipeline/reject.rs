@@ -7,11 +7,12 @@ use datapath_common::punt::{KIND_REJECT, PuntHeader, REJECT_BYTES, Rejection};
 use datapath_common::{CROWD, Connection, LIMIT_REJECT};
 
 use crate::base::fields::NO_STATE;
-use crate::base::maps::{CROWDED, PUNTS};
+use crate::base::maps::{CONNECTIONS, CROWDED, PUNTS};
 use crate::base::packet::Packet;
 use crate::base::verdict::TC_ACT_SHOT;
 use crate::base::walk::Walk;
 use crate::base::words::copy;
+use crate::conntrack::connection::{self, Share};
 use crate::conntrack::limit;
 
 #[repr(C)]
@@ -45,6 +46,16 @@ fn punt(packet: &Packet) -> Option<()> {
             endpoint: CROWD,
         };
         let _ = CROWDED.insert(&walk.tuple, closed, 0);
+    }
+    if !remote && walk.ip.tcp != 0 && CONNECTIONS.get_ptr(&walk.tuple).is_some() {
+        // The RST bypasses the pipeline, so the connection would otherwise keep its place in the quotas.
+        let share = Share {
+            stays: true,
+            crowded: false,
+            counts_for: walk.tracked.endpoint,
+            opener: 0,
+        };
+        connection::keep(walk, false, State::Reset, &share);
     }
     let mut reserved = PUNTS.reserve::<Record>(0)?;
     // SAFETY: the ring's memory is initialised, and any bytes are a valid record.

@@ -50,6 +50,9 @@ pub struct DecidingRule {
     pub direction: Direction,
     /// Whether it allows the connection.
     pub allows: bool,
+    /// Whether the rule's action is `reject`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejects: bool,
     /// The SecurityPolicy; null if the domain's default policy decides.
     pub policy: Option<String>,
     /// The position in the policy's list for that direction, from 0.

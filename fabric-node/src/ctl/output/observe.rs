@@ -130,7 +130,11 @@ pub(crate) fn gaps(coverage: &Coverage, more: bool) -> Vec<String> {
 fn rule(it: &DecidingRule) -> String {
     let (index, verdict) = (
         it.index.map(|it| format!("[{it}]")),
-        if it.allows { "" } else { " deny" },
+        match (it.allows, it.rejects) {
+            (true, _) => "",
+            (false, true) => " reject",
+            (false, false) => " deny",
+        },
     );
     format!(
         "{} {}{}{verdict}",

@@ -1,10 +1,12 @@
 //! Parses, admits and writes manifests. All validation happens before the first write.
 
+mod floating;
 mod plan;
 mod request;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use membership::id::{Label, NodeId};
@@ -126,7 +128,10 @@ async fn plan<'a>(
 ) -> Result<(Vec<Plan>, Locks<'a>), ApiError> {
     let objects: Vec<Object> = documents.iter().map(|it| it.object.clone()).collect();
     // An editor's permission depends on the stored objects, so they must not change meanwhile.
-    let exclusive = request.prune || objects.len() > BATCH_RECORDS_MAX || matches!(author, Author::Restricted(..));
+    let exclusive = request.prune
+        || objects.len() > BATCH_RECORDS_MAX
+        || matches!(author, Author::Restricted(..))
+        || objects.iter().any(floating::lacks_address);
     let mut locks = Locks::new();
     for domain in BTreeSet::from_iter(objects.iter().filter(|_| !request.dry_run).map(|it| &it.domain)) {
         let lock = store.writes.domain(domain);
@@ -137,10 +142,17 @@ async fn plan<'a>(
         });
     }
     if exclusive || request.dry_run {
-        return Ok((
-            blocking(|| plan_on_snapshot(store, author, objects, documents, request.prune))?,
-            locks,
-        ));
+        drop(objects);
+        let mut contested = BTreeSet::new();
+        loop {
+            let plans = blocking(|| plan_on_snapshot(store, author, documents, request.prune, &contested))?;
+            let planned = if request.dry_run { &[] } else { &plans[..] };
+            let held = floating::claim_addresses(store, planned, documents).await;
+            if held.is_subset(&contested) {
+                return Ok((plans, locks));
+            }
+            contested.extend(held);
+        }
     }
     let verdicts = if let Some((guard, verdicts)) = store
         .writes
@@ -161,11 +173,13 @@ async fn plan<'a>(
 fn plan_on_snapshot(
     store: &ObjectStore,
     author: &Author,
-    mut objects: Vec<Object>,
     documents: &[Document],
     prune: bool,
+    contested: &BTreeSet<IpAddr>,
 ) -> Result<Vec<Plan>, ApiError> {
     let mut catalogue = store.views.with_catalogue(Catalogue::clone);
+    catalogue.contested.clone_from(contested);
+    let mut objects = Vec::from_iter(documents.iter().map(|it| it.object.clone()));
     if let Author::Restricted(..) = author {
         inherit_quotas(&catalogue, &mut objects);
     }

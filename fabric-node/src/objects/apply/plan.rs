@@ -18,6 +18,9 @@ use crate::display;
 use crate::objects::store::ObjectStore;
 use crate::objects::{delete, read, version};
 
+/// The unmatched selectors that get a warning each.
+const UNMATCHED_MAX: usize = 20;
+
 pub(super) type Pruned = BTreeMap<DomainName, Vec<(Kind, Label)>>;
 
 /// One domain's part of an apply.
@@ -142,6 +145,7 @@ impl Plan {
         let (domain, unmatched) = (&self.domain, selectors::unmatched(&self.before, &self.changes));
         let mut warnings: Vec<_> = unmatched
             .iter()
+            .take(UNMATCHED_MAX)
             .map(|(object, it)| {
                 format!(
                     "{}: the selector {} matches no endpoint",
@@ -150,6 +154,12 @@ impl Plan {
                 )
             })
             .collect();
+        if unmatched.len() > UNMATCHED_MAX {
+            warnings.push(format!(
+                "domain {domain}: {} more selectors match no endpoint",
+                unmatched.len() - UNMATCHED_MAX
+            ));
+        }
         warnings.extend(
             hazards::of(&self.before, &self.changes)
                 .into_iter()

@@ -12,6 +12,7 @@ use crate::model::stage::owner::NO_GROUPS;
 use crate::model::stage::policy::{End, MatchFields, deciding_rule};
 use crate::object::Kind;
 use crate::object::chain::ChainDirection;
+use crate::object::kinds::chain::STEPS_MAX;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::types::name::{EndpointName, PolicyName};
 use crate::view::View;
@@ -30,6 +31,9 @@ pub struct Check {
 pub struct Decision {
     pub direction: Direction,
     pub allows: bool,
+    /// The rule's action is `reject`. Earlier releases do not expect it in an RPC.
+    #[serde(skip)]
+    pub rejects: bool,
     /// The deciding policy and rule index; `None` if the default policy decides.
     pub rule: Option<(PolicyName, u16)>,
 }
@@ -81,6 +85,7 @@ impl Check {
         Decision {
             direction,
             allows: rule.map_or(default == DefaultPolicy::Allow, |it| it.action == Action::Allow),
+            rejects: rule.is_some_and(|it| it.action == Action::Reject),
             rule: rule.map(|it| (it.policy.clone(), it.number)),
         }
     }
@@ -93,7 +98,11 @@ impl Decision {
         } else {
             "ingress"
         };
-        let verdict = if self.allows { "allows" } else { "denies" };
+        let verdict = match (self.allows, self.rejects) {
+            (true, _) => "allows",
+            (false, true) => "rejects",
+            (false, false) => "denies",
+        };
         match &self.rule {
             Some((_, index)) => format!("rule {direction}[{index}] {verdict} it"),
             None => format!("no {direction} rule matches, and the default policy {verdict} it"),
@@ -126,7 +135,15 @@ impl Tracer {
 
     fn chains(&self, path: &mut Path, endpoint: &EndpointName, opposite: ChainDirection) {
         let labels = &self.view.endpoints[endpoint].spec.labels;
-        for (name, _) in self.view.chains_of(labels, opposite) {
+        let chains = self.view.chains_of(labels, opposite);
+        if chains.clone().map(|(_, it)| it.steps.len()).sum::<usize>() > STEPS_MAX {
+            return path.deny(
+                "function_failed",
+                None,
+                format!("the chains of {endpoint} have more than {STEPS_MAX} steps"),
+            );
+        }
+        for (name, _) in chains {
             for step in &self.domain.chains[name] {
                 let runs = match &step.action {
                     StepAction::Function(_) => true,

@@ -147,6 +147,7 @@ impl Definition for ChainSpec {
         ("APPLIES TO", Cell::Selector("appliesTo")),
         ("DIRECTION", Cell::Spec("direction")),
         ("STEPS", Cell::Count("steps")),
+        ("PROTECTED", Cell::Spec("protected")),
     ];
 
     fn references(&self) -> Vec<(Kind, &Label)> {

@@ -57,6 +57,7 @@ impl Definition for SecurityPolicySpec {
         ("APPLIES TO", Cell::Selector("appliesTo")),
         ("INGRESS", Cell::Count("ingress")),
         ("EGRESS", Cell::Count("egress")),
+        ("PROTECTED", Cell::Spec("protected")),
     ];
 }
 
