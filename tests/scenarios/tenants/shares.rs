@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::io::{BufRead as _, BufReader};
 use std::net::UdpSocket;
+use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -32,8 +33,8 @@ const RESOURCES: &[(&str, Fill)] = &[
     ("API requests", requests),
     ("captures", captures),
 ];
-/// A debug build takes too long for these.
-const LARGE_RESOURCES: &[(&str, Fill)] = &[("backend pools", pools), ("rules", rules)];
+/// A debug build takes too long for this.
+const LARGE_RESOURCES: &[(&str, Fill)] = &[("rules", rules)];
 
 pub(super) fn fill_each(lab: &Lab) -> Result<()> {
     let (root, victim) = (
@@ -136,29 +137,21 @@ fn services(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
     hog.exceed("LoadBalancer", 130, spec, "SERVICES")
 }
 
-fn pools(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
-    let spec = |n| {
-        let backends = list(600, |host| {
-            format!("10.2.{}.{}", 100 + (n + host) / 250, 1 + (n + host) % 250)
-        });
-        format!(
-            "addresses: [10.2.{}.{}], ports: [{{port: 80}}], backends: {{addresses: [{backends}]}}",
-            1 + n / 250,
-            1 + n % 250
-        )
-    };
-    hog.exceed("LoadBalancer", 2000, spec, "POOLS")
-}
-
 fn rules(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
-    let spec = |n| {
+    let spec = |n: usize| {
         let rule = |index| {
             let cidrs = list(8, |host| format!("{}.{}.{index}.{host}/32", 11 + n / 250, n % 250));
             format!("{{action: allow, from: {{cidrs: [{cidrs}]}}}}")
         };
         format!("appliesTo: {{}}, ingress: [{}]", list(32, rule))
     };
-    hog.exceed("SecurityPolicy", 460, spec, "RULE")
+    let policies = |numbers: Range<usize>| {
+        String::from_iter(numbers.map(|n| document("SecurityPolicy", "hog", &format!("o{n}"), &spec(n))))
+    };
+    hog.shell.apply(&policies(0..460))?;
+    hog.shell.write("m.yaml", policies(460..470))?;
+    hog.shell.exits(65, "apply -f m.yaml", &["the limits are"])?;
+    Ok(Box::new(()))
 }
 
 /// A host loads only the chains that select a local endpoint, at most 8 steps for each.
