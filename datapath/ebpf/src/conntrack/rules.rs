@@ -120,7 +120,7 @@ fn next_list(evaluation: &mut Evaluation) -> Option<u32> {
 #[inline(always)]
 fn next_group(cursor: &mut GroupCursor, set: u32, side: u16) -> Option<u16> {
     let position = cursor.position;
-    if position % CHUNK == 0 {
+    if position.is_multiple_of(CHUNK) {
         let key = GroupsKey {
             set,
             side,

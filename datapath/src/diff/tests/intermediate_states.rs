@@ -236,7 +236,8 @@ fn permitted(tables: &Tables) -> BTreeSet<(End, End, u16)> {
             let Some(domain) = tables.domains.get(&source.domain) else {
                 continue;
             };
-            if one_station || source.domain != destination.domain {
+            let passes_elsewhere = sender.peer != HERE && receiver.peer != HERE;
+            if one_station || passes_elsewhere || source.domain != destination.domain {
                 continue;
             }
             let outward = (&sender.groups, &receiver.groups, &destination.address);
@@ -369,6 +370,34 @@ fn affected_slots(before: &Tables, after: &Tables) -> BTreeSet<u32> {
     slots
 }
 
+/// An operation, with the connections and BUM frames that pass after it.
+type Step<'a> = (&'a Operation, BTreeSet<(End, End, u16)>, BTreeSet<(End, u32, u16)>);
+
+/// No step may pass traffic that both the old and the new tables deny.
+fn check_steps(before: &Tables, after: &Tables, steps: Vec<Step<'_>>, all: &[Operation]) -> Result<(), TestCaseError> {
+    // The rules of a workload that arrives or leaves are partly enforced by its other host, which is not modelled.
+    let migrates = |end: &End| {
+        let key = StationKey {
+            vni: end.vni,
+            mac: end.mac,
+            zero: [0; 2],
+        };
+        let places = [before, after].map(|it| Some(it.stations.get(&key)?.peer == HERE));
+        end.owner == end.domain && matches!(places, [Some(old), Some(new)] if old != new)
+    };
+    let ends = &permitted(before) | &permitted(after);
+    let hearers = &bum_deliveries(before) | &bum_deliveries(after);
+    for (operation, permitted, deliveries) in steps {
+        let more = permitted.difference(&ends);
+        let more =
+            Vec::from_iter(more.filter(|(from, to, _)| from.owner != to.owner || !migrates(from) && !migrates(to)));
+        prop_assert!(more.is_empty(), "{operation:?} of {all:?} permits {more:?}");
+        let more = Vec::from_iter(deliveries.difference(&hearers).filter(|(from, ..)| !migrates(from)));
+        prop_assert!(more.is_empty(), "{operation:?} of {all:?} delivers BUM frames {more:?}");
+    }
+    Ok(())
+}
+
 fn names() -> [(u8, DomainName); 2] {
     [(1, label("red")), (2, label("blue"))]
 }
@@ -403,14 +432,7 @@ proptest! {
             }
         }
         let after = machine.installed.tables();
-        let ends: BTreeSet<_> = permitted(&before).union(&permitted(after)).copied().collect();
-        let hearers: BTreeSet<_> = bum_deliveries(&before).union(&bum_deliveries(after)).copied().collect();
-        for (operation, permitted, deliveries) in steps {
-            let more: Vec<_> = permitted.difference(&ends).collect();
-            prop_assert!(more.is_empty(), "{operation:?} of {operations:?} permits {more:?}");
-            let more: Vec<_> = deliveries.difference(&hearers).collect();
-            prop_assert!(more.is_empty(), "{operation:?} of {operations:?} delivers BUM frames {more:?}");
-        }
+        check_steps(&before, after, steps, &operations)?;
 
         let vnis = wanted.segments.keys().copied().collect();
         prop_assert_eq!(&after.domain_scope(u32::from(*number) * 100, &vnis), &wanted);
@@ -456,12 +478,7 @@ proptest! {
             steps.push((operation, permitted(tables), bum_deliveries(tables)));
         }
         let after = machine.installed.tables().clone();
-        let ends: BTreeSet<_> = permitted(&before).union(&permitted(&after)).copied().collect();
-        let hearers: BTreeSet<_> = bum_deliveries(&before).union(&bum_deliveries(&after)).copied().collect();
-        for (operation, permitted, deliveries) in steps {
-            prop_assert!(permitted.is_subset(&ends), "{operation:?} of {operations:?}");
-            prop_assert!(deliveries.is_subset(&hearers), "{operation:?} of {operations:?}");
-        }
+        check_steps(&before, &after, steps, &operations)?;
         let bumped: BTreeSet<u32> = operations.iter().filter_map(|o| match o {
             Operation::Bump(slot) => Some(*slot),
             _ => None,
