@@ -98,6 +98,45 @@ impl Growth<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diff::diff;
+    use crate::lower::sim::{lower_onto, routed};
+
+    #[test]
+    fn an_excess_of_routes_does_not_keep_an_outdated_policy_in_force() {
+        let mut wanted = routed("red");
+        wanted.default_policy = overlay::object::domain::DefaultPolicy::Allow;
+        let mut installed = lower_onto(&Tables::default(), &wanted);
+        installed.routes.clear();
+        let rules_in_force = |wanted| {
+            let after = lower_onto(&installed, wanted);
+            let mut capacities = after.sizes();
+            capacities
+                .iter_mut()
+                .for_each(|it| it.entries = if it.table == "ROUTES" { 0 } else { 4096 });
+            let (growth, mut operations) = (
+                Growth {
+                    all: &installed,
+                    before: &installed,
+                    after: &after,
+                },
+                diff(&installed, &after),
+            );
+            assert!(
+                growth
+                    .restrict(&capacities, || installed.sizes(), &mut operations)
+                    .is_err()
+            );
+            operations.into_iter().find_map(|it| match it {
+                Operation::Put(Entry::Domain(_, it)) => {
+                    Some((it.flags & DOMAIN_ALLOW, it.egress_rules + it.ingress_rules))
+                }
+                _ => None,
+            })
+        };
+        let mut changed = wanted.clone();
+        changed.rules.pop().expect("a rule");
+        assert_eq!([&wanted, &changed].map(rules_in_force), [None, Some((0, 0))]);
+    }
 
     #[test]
     fn greedy_domains_leave_room_for_others() {
