@@ -49,6 +49,12 @@ pub const LIMIT_NAMES: u32 = 19;
 pub const LIMIT_TRANSLATIONS: u32 = 20;
 /// `LimitKey::kind`, by domain: new entries of `STEP_HALF_OPEN`. Those above the limit go to `STEP_CROWDED`.
 pub const LIMIT_STEP_STATE: u32 = 21;
+/// `LimitKey::kind`, by domain: new entries of `CHOICES`, at the rate of `LIMIT_CONNECTIONS`. Choices above the limit
+/// are not remembered.
+pub const LIMIT_CHOICES: u32 = 22;
+/// `LimitKey::kind`, by domain: flow log events while `FLOW_EVENTS` is more than half full, at the rate of
+/// `LIMIT_CONNECTIONS`.
+pub const LIMIT_EVENTS: u32 = 23;
 /// The lookups that cost one token of `LIMIT_POLICY`.
 pub const POLICY_STEPS: u32 = 256;
 

@@ -2,9 +2,9 @@
 
 use aya::maps::{Array, HashMap, PerCpuArray, RingBuf};
 use datapath_common::observe::{OBSERVE_FLOWS, Sample, SampleKey};
-use datapath_common::{Reason, Settings};
+use datapath_common::{LIMIT_EVENTS, Reason, Settings};
 
-use crate::fixtures::{API, WEB};
+use crate::fixtures::{API, RED_DOMAIN, WEB};
 use crate::frames::udp4;
 use crate::harness::{Context, Harness};
 
@@ -30,31 +30,48 @@ fn unparsed_frame_is_not_sampled_with_earlier_tuple() {
     assert_eq!(found, [(Reason::SourceAddress as u32, 2)]);
 }
 
-#[test]
-fn every_event_is_buffered_or_counted_as_lost() {
-    let Some(mut harness) = Harness::sized(&[("FLOW_EVENTS", 4096)]) else {
-        return;
-    };
+/// A harness that logs flows to a ring of about 20 events.
+fn logging_harness() -> Option<Harness> {
+    let mut harness = Harness::sized(&[("FLOW_EVENTS", 4096)])?;
     let mut map = Array::<_, Settings>::try_from(harness.map("SETTINGS")).expect("an array");
     let settings = map.get(&0, 0).expect("settings");
-    map.set(
-        0,
-        Settings {
-            kernel: settings.kernel | OBSERVE_FLOWS,
-            ..settings
-        },
-        0,
-    )
-    .expect("written");
+    let kernel = settings.kernel | OBSERVE_FLOWS;
+    map.set(0, Settings { kernel, ..settings }, 0).expect("written");
+    Some(harness)
+}
+
+fn open_100_flows_twice(harness: &Harness) {
     let mut frame = udp4(&WEB, &API);
     for port in (0..100).chain(0..100) {
         frame[35] = port;
-        send(&harness, &frame);
+        send(harness, &frame);
     }
+}
+
+/// The bytes of each buffered event, and the number of lost events.
+fn drain_events(harness: &mut Harness) -> (Vec<usize>, usize) {
     let lost = PerCpuArray::<_, u64>::try_from(harness.map("EVENTS_LOST")).expect("counters");
     let lost: u64 = lost.get(&0, 0).expect("read").iter().sum();
     let mut ring = RingBuf::try_from(harness.map("FLOW_EVENTS")).expect("a ring");
-    let buffered = std::iter::from_fn(|| ring.next().map(drop)).count() as u64;
-    assert!(lost > 0 && buffered > 0);
-    assert_eq!(lost + buffered, 100);
+    let buffered = std::iter::from_fn(|| ring.next().map(|it| it.len())).collect();
+    (buffered, lost as usize)
+}
+
+#[test]
+fn every_event_is_buffered_or_counted_as_lost() {
+    let Some(mut harness) = logging_harness() else { return };
+    open_100_flows_twice(&harness);
+    let (buffered, lost) = drain_events(&mut harness);
+    assert!(lost > 0 && buffered.iter().sum::<usize>() > 3072, "{buffered:?}");
+    assert_eq!(lost + buffered.len(), 100);
+}
+
+#[test]
+fn domain_above_its_rate_leaves_half_of_the_ring() {
+    let Some(mut harness) = logging_harness() else { return };
+    harness.exhaust(RED_DOMAIN, LIMIT_EVENTS);
+    open_100_flows_twice(&harness);
+    let (buffered, lost) = drain_events(&mut harness);
+    assert!(buffered[1..].iter().sum::<usize>() <= 2048, "{buffered:?}");
+    assert_eq!(lost + buffered.len(), 100);
 }

@@ -261,7 +261,7 @@ pub static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
 
 /// What rules with the action audit matched.
 #[map]
-pub static AUDITS: PerCpuHashMap<MemberKey, Count> = PerCpuHashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+pub static AUDITS: PerCpuHashMap<MemberKey, Count> = PerCpuHashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
 
 /// Which packets user space gets.
 #[map]

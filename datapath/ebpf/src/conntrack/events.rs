@@ -1,11 +1,11 @@
 //! Reports opened and closed connections to the flow log, and samples dropped packets.
 
-use aya_ebpf::bindings::{BPF_NOEXIST, BPF_RB_NO_WAKEUP};
+use aya_ebpf::bindings::{BPF_NOEXIST, BPF_RB_AVAIL_DATA, BPF_RB_NO_WAKEUP, BPF_RB_RING_SIZE};
 use datapath_common::connection::State;
 use datapath_common::gateway::TRANSIT_IN;
 use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::observe::{FlowEvent, OBSERVE_FLOWS};
-use datapath_common::{FLOW_TUNNEL, LIMIT_SAMPLES, Reason};
+use datapath_common::{FLOW_TUNNEL, LIMIT_EVENTS, LIMIT_SAMPLES, Reason};
 
 use super::{flow, limit};
 use crate::base::maps::{DROP_SAMPLES, EVENTS_LOST, FLOW_EVENTS, FLOWS, SETTINGS};
@@ -64,7 +64,8 @@ extern "C" fn log_transition(next: u32) -> u32 {
     if !closes && !opens || walk.tuple.domain == HOST_DOMAIN {
         return 0;
     }
-    let Some(mut record) = FLOW_EVENTS.reserve::<FlowEvent>(0) else {
+    let record = is_within_share(walk.tuple.domain).then(|| FLOW_EVENTS.reserve::<FlowEvent>(0));
+    let Some(Some(mut record)) = record else {
         if let Some(lost) = EVENTS_LOST.get_ptr_mut(0) {
             // SAFETY: this CPU's value.
             unsafe { *lost += 1 };
@@ -88,6 +89,13 @@ extern "C" fn log_transition(next: u32) -> u32 {
     }
     record.submit(BPF_RB_NO_WAKEUP.into());
     1
+}
+
+/// The second half of the ring is kept for domains that log few events.
+#[inline(always)]
+fn is_within_share(domain: u32) -> bool {
+    FLOW_EVENTS.query(BPF_RB_AVAIL_DATA.into()) <= FLOW_EVENTS.query(BPF_RB_RING_SIZE.into()) / 2
+        || limit::take(domain, LIMIT_EVENTS, now())
 }
 
 #[inline(always)]

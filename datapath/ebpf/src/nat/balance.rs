@@ -4,8 +4,9 @@ use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{CHUNK, MAGLEV_CHUNKS, PoolKey, Service, maglev_slot};
 use datapath_common::{Address, Reason};
 
+use super::entries;
 use crate::base::headers::protocol;
-use crate::base::maps::{CHOICES, POOLS};
+use crate::base::maps::POOLS;
 use crate::base::walk::Walk;
 use crate::base::words::copy;
 use crate::base::{address, entry};
@@ -53,7 +54,7 @@ pub fn choose_sticky(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
     }
     copy(&mut walk.nat.choice.backend, &walk.nat.leaves.destination);
     walk.nat.choice.seen = walk.now;
-    let _ = CHOICES.insert(&walk.nat.subject, &walk.nat.choice, 0);
+    entries::remember_choice(walk, &walk.nat.subject);
     Ok(())
 }
 

@@ -4,10 +4,10 @@ use aya_ebpf::bindings::BPF_NOEXIST;
 use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::{State, TFTP_PORT, elapsed};
 use datapath_common::nat::{TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_TFTP, Translation};
-use datapath_common::{ConnectionKey, LIMIT_TRANSLATIONS};
+use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_TRANSLATIONS};
 
 use crate::base::entry;
-use crate::base::maps::{CONNECTIONS, NAT_CROWDED, NAT_HALF_OPEN, TRANSLATIONS};
+use crate::base::maps::{CHOICES, CONNECTIONS, NAT_CROWDED, NAT_HALF_OPEN, TRANSLATIONS};
 use crate::base::walk::Walk;
 use crate::base::words::{copy, equal};
 use crate::conntrack::{connection, limit, quota};
@@ -98,6 +98,14 @@ fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {
 #[inline(never)]
 fn is_crowded(walk: &Walk) -> bool {
     !limit::take(quota::sender(walk), LIMIT_TRANSLATIONS, walk.nanoseconds)
+}
+
+/// Writes `Nat::choice` under `key`, unless the entry is new and the domain adds entries too fast.
+#[inline(never)]
+pub fn remember_choice(walk: &Walk, key: &ConnectionKey) {
+    if CHOICES.get_ptr(key).is_some() || limit::take(key.domain, LIMIT_CHOICES, walk.nanoseconds) {
+        let _ = CHOICES.insert(key, &walk.nat.choice, 0);
+    }
 }
 
 type Lru = &'static LruHashMap<ConnectionKey, Translation>;

@@ -12,7 +12,7 @@ use datapath_common::{LIMIT_HELD, LIMIT_PORTS, Reason};
 use super::entries;
 use super::reuse::{FRESH_ATTEMPTS, is_free};
 use crate::base::headers::protocol;
-use crate::base::maps::{CHOICES, PORT_HOLD, PORT_PRESSURE};
+use crate::base::maps::{PORT_HOLD, PORT_PRESSURE};
 use crate::base::nat::reverse_into;
 use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
 use crate::base::words::copy;
@@ -78,7 +78,7 @@ pub fn allocate(walk: &mut Walk, first_host_port: u32) -> Result<(), Reason> {
     }
     if result.is_ok() && socket_key(walk) {
         walk.nat.choice.port = walk.nat.search.position;
-        let _ = CHOICES.insert(&walk.nat.key, &walk.nat.choice, 0);
+        entries::remember_choice(walk, &walk.nat.key);
     }
     result
 }

@@ -126,6 +126,14 @@ impl Cluster {
         }
     }
 
+    pub(super) fn remembered_choices(&mut self) -> usize {
+        let count = |(harness, _): &mut (Harness, _)| {
+            let map = aya::maps::HashMap::<_, ConnectionKey, Choice>::try_from(harness.map("CHOICES"));
+            map.unwrap().keys().count()
+        };
+        self.hosts.iter_mut().map(count).sum()
+    }
+
     /// Uses up a rate limit of every endpoint.
     pub(super) fn exhaust(&mut self, kind: u32) {
         for (harness, _) in &mut self.hosts {

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use datapath_common::nat::SEARCH_FAILURES;
-use datapath_common::{LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
+use datapath_common::{LIMIT_CHOICES, LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
 use overlay::model::nat::{Connections, Flow, outcomes};
 
 use self::cluster::Cluster;
@@ -115,6 +115,24 @@ fn scan_above_its_rate_evicts_no_other_translation() {
         cluster.send(&scan, Shape::Syn).unwrap();
     }
     cluster.send(&received.reversed(), Shape::SynAck).unwrap();
+}
+
+#[test]
+fn domain_above_its_rate_adds_no_choices() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    let query = |cluster: &mut Cluster, port| {
+        let flow = Flow {
+            protocol: 17,
+            ..outbound(cluster, port)
+        };
+        cluster.send(&flow, Shape::Data).unwrap();
+        cluster.remembered_choices()
+    };
+    let remembered = query(&mut cluster, 50_000);
+    assert!(remembered > 0);
+    cluster.exhaust(LIMIT_CHOICES);
+    assert_eq!(query(&mut cluster, 50_001), remembered);
 }
 
 /// Both ends may close at the same moment, and conntrack may then see only one FIN.
