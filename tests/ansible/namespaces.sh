@@ -50,6 +50,9 @@ bad_configuration() {
     [[ $(grep -c failed=1 "$work/output") == 1 ]] || fail "the roll-out continued after the first host"
     [[ $(daemon_pids 1 2 3) == "$before" ]] || fail "a daemon was restarted"
     expect 1 'fabricctl status && ! grep levle /etc/fabric/fabric-node.toml'
+    # Older releases refuse [store], even if it is empty.
+    expect 1 '! grep -F "[store]" /etc/fabric/fabric-node.toml'
+    play_fails 'change store.ca_file' site -e '{fabric_config: {store: {etcd: ["https://127.0.0.1:2379"], ca_file: /missing}}}'
     play_fails 'same node name' site -e fabric_node_name=twin
 }
 
