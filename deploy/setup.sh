@@ -36,7 +36,7 @@ USAGE
 readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light)
-readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server bpftool xz-utils
+readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation prometheus)
 readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)

@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
-for part in ways traffic offload kernel tools functions fleet scale report overview datapath state goals workloads apply services translation chains observe policy; do
+for part in ways traffic offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -25,6 +25,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
        tests/bench.sh observe [OPTION…]      traces and the flow log; see observe --help
        tests/bench.sh policy [OPTION…]       50,000 rules in one domain; see policy --help
+       tests/bench.sh fleet [OPTION…]        many tenants, many hosts, and etcd as the store; see fleet --help
 Prints medians and ratios of a raw veth, the kernel's bridge and vxlan device, and the fabric: one TCP flow (iperf3), TCP
 and UDP request-response (sockperf), 64-byte UDP packets received (sockperf). All are rates: more is better.
 Environment: FABRIC_BIN=DIR uses built binaries.
@@ -60,6 +61,7 @@ main() {
         functions) shift && chains "$@" ;;
         observe) shift && observe "$@" ;;
         policy) shift && policy "$@" ;;
+        fleet) shift && fleet "$@" ;;
         *) overview "$@" ;;
     esac
 }

@@ -88,8 +88,7 @@ impl Context {
 
     async fn await_target(&self, domain: &DomainName, target: Target) {
         let mut applied = self.reconcile.applied();
-        let is_deleted =
-            |state: &AppliedState| !state.domains.contains_key(domain) && !self.views.domains().contains(domain);
+        let is_deleted = |state: &AppliedState| !state.domains.contains_key(domain) && !self.views.has_records(domain);
         let reached = applied.wait_for(|state| state.reached(domain, target) || is_deleted(state));
         if reached.await.is_err() {
             // The node is shutting down.

@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod backup;
+mod changes;
 mod cluster;
 pub mod cni;
 mod compat;
@@ -15,6 +16,8 @@ pub mod daemon;
 mod discovery;
 mod display;
 mod endpoint;
+mod etcd;
+mod etcd_store;
 pub mod exit;
 mod function;
 #[cfg(any(test, feature = "fuzzing"))]

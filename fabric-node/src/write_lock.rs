@@ -44,7 +44,10 @@ impl WriteLock {
     /// domain. Other writers share it before they take the write lock. Several domains are locked in name order.
     pub(crate) fn domain(&self, domain: &DomainName) -> Arc<RwLock<()>> {
         let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
-        domains.retain(|_, lock| Arc::strong_count(lock) > 1);
+        // Dropping the unused locks only now and then keeps an apply of many domains linear.
+        if domains.len().is_power_of_two() {
+            domains.retain(|_, lock| Arc::strong_count(lock) > 1);
+        }
         domains.entry(domain.clone()).or_default().clone()
     }
 

@@ -92,7 +92,7 @@ datapath() {
     prepare_functions
     say "measuring: about $((rounds * ${#steps[@]} * (seconds + 1))) s"
     measure_datapath
-    [[ -z $with_fleet ]] || measure_fleet "$endpoints" 100 20
+    [[ -z $with_fleet ]] || measure_changes "$endpoints" 100 20
     [[ -z $with_scale ]] || measure_scale
     datapath_report >"$samples.json"
     datapath_table <"$samples.json"

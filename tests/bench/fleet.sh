@@ -1,203 +1,180 @@
 # shellcheck shell=bash
-# What changes cost: three hosts in a lab of their own, and a domain of many endpoints of which two are attached.
-#
-#   first_packet  milliseconds from a call of the API on one host, which allows, to the first packet on another
-#   changes       while endpoints change 30 times a second: percent of a CPU that the daemon takes where the API is called,
-#                 and percent of packets that the slow path decided, at most
-#   memory        bytes of a daemon for an endpoint that is elsewhere, once what writing took is given back
-#
+# tests/bench.sh fleet: many tenants, many hosts, and writes through etcd.
 # shellcheck disable=SC2154,SC2034 # set by bench.sh and the files beside this one, or for them
 
-# The most objects that one apply takes.
-readonly BATCH=250
+# name  comparison  goal  description
+readonly FLEET_GOALS=(
+    'endpoints_s - - 5 hosts: apply --wait of 6,000 endpoints of one tenant, s'
+    'tenants_s - - 5 hosts: apply --wait of 1,000 tenants of 6 objects, s'
+    'tenants_ratio <= 2 the same / the 6,000 endpoints'
+    'tenfold_ratio <= 12 10,000 tenants / 1,000 tenants'
+    'compiles <= 1 compiles for a new Network among 1,000 domains, busiest host'
+    'hosts_s - - 40 hosts: apply --wait of 1,000 tenants, s'
+    'hosts_alarms <= 0 40 hosts: alarms and lost peers meanwhile'
+    'hosts_cpu - - 40 hosts: idle CPU per daemon afterwards, % of a core'
+    'hosts_mb - - 40 hosts: resident memory per daemon afterwards, MB'
+    'peers_cpu - - 200 peers: idle CPU per peer, % of a core'
+    'peers_mb - - 200 peers: resident memory per peer, MB'
+    'peers_spread_ms - - 200 peers: a write is visible on all, ms'
+    'peers_dead_s - - 200 peers: a killed peer is dead on all, s'
+    'peers_false_deaths <= 0 200 peers: live peers declared dead'
+    'plain_p99_ms - - a write without etcd, p99, ms'
+    'etcd_p50_ms - - a write through three etcd members, median, ms'
+    'etcd_p99_ms <= 20 the same, p99, ms'
+)
 
-# make_fleet ENDPOINTS
-make_fleet() {
-    local count=$1 n
-    fleet_manifests "$count"
-    say "writing a domain of $count endpoints"
-    for n in "$samples.fleet"/many-*; do
-        lab exec fab1 -- fabricctl apply -f "$n" >/dev/null || die "the domain 'many' was refused"
-    done
-    lab exec fab1 -- fabricctl apply --wait -f "$samples.fleet/deny" >/dev/null || die "the rules were refused"
-    attach_fleet asker 1
-    attach_fleet answerer 3
-    start_answerer
+fleet_usage() {
+    cat <<'USAGE'
+usage: tests/bench.sh fleet [--rows tenants,hosts,peers,etcd] [--rounds 3] [--json FILE] [--markdown FILE]
+Measures real daemons on this machine, and prints the median of the rounds beside each goal.
+  tenants  1,000 and 10,000 tenants on 5 hosts
+  hosts    1,000 tenants on 40 hosts (one round; needs 12 GB of memory)
+  peers    200 members without a datapath, each a process (one round)
+  etcd     writes with etcd as the store
+The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.
+USAGE
 }
 
-# attach_fleet ENDPOINT NUMBER-OF-HOST
-attach_fleet() {
-    namespace "$id-$1"
-    (within 120 lab exec "fab$2" -- fabricctl get endpoint "$1" -d many -o json) >/dev/null 2>&1 ||
-        die "fab$2 does not know the endpoint $1 after two minutes"
-    lab exec "fab$2" -- fabricctl endpoint attach "many/$1" --netns "$id-$1" >&2
+fleet() {
+    local json='' markdown='' rows=''
+    rounds=3 seconds=10
+    prepare_rows fleet 'tenants hosts peers etcd' "$@"
+    build_load
+    measure_rows fleet tenants hosts peers etcd
+    report_goals '{}' "${FLEET_GOALS[@]}"
 }
 
-start_answerer() {
-    server[fleet]=$id-answerer
-    serve fleet "$load_tool" serve --listen 10.40.0.12:11113
-    serve fleet sockperf server -i 10.40.0.12 -p 11111
+# tenant_manifests COUNT
+tenant_manifests() {
+    awk -v count="$1" 'BEGIN {
+        for (n = 0; n < count; n++) {
+            printf "--- {kind: Domain, name: t-%d}\n", n
+            printf "--- {kind: Network, domain: t-%d, name: front, spec: {subnets: [10.1.0.0/24]}}\n", n
+            printf "--- {kind: Network, domain: t-%d, name: back, spec: {subnets: [10.2.0.0/24]}}\n", n
+            printf "--- {kind: Router, domain: t-%d, name: core, spec: {networks: [front, back]}}\n", n
+            printf "--- {kind: SecurityPolicy, domain: t-%d, name: out, spec: {appliesTo: {}, egress: [{action: allow}]}}\n", n
+            printf "--- {kind: Endpoint, domain: t-%d, name: web, spec: {network: front, addresses: [10.1.0.10]}}\n", n
+        }
+    }'
 }
 
-# Manifests: the domain in batches, rules that allow and deny, and endpoints that rules speak of and do not, one each.
-fleet_manifests() {
-    local count=$1 batch n
-    mkdir -p "$samples.fleet/changes"
-    cat >"$samples.fleet/many-00000" <<'YAML'
-kind: Domain
-name: many
-spec: { defaultPolicy: deny }
----
-kind: Network
-domain: many
-name: lan
-spec: { subnets: [10.40.0.0/16] }
----
-kind: SecurityPolicy
-domain: many
-name: open
-spec: { appliesTo: { matchLabels: { app: asker } }, egress: [{ action: allow }] }
----
-kind: Endpoint
-domain: many
-name: asker
-spec: { network: lan, addresses: [10.40.0.11], labels: { app: asker } }
----
-kind: Endpoint
-domain: many
-name: answerer
-spec: { network: lan, addresses: [10.40.0.12], labels: { app: answerer } }
-YAML
-    for ((batch = 0; batch * BATCH < count; batch++)); do
-        for ((n = batch * BATCH; n < (batch + 1) * BATCH && n < count; n++)); do
-            endpoint_manifest "$n" quiet
-        done >"$samples.fleet/many-$(printf '%05d' $((batch + 1)))"
-    done
-    for ((n = 0; n < 300 && n < count; n++)); do
-        endpoint_manifest "$n" answerer >"$samples.fleet/changes/a$(printf '%05d' "$n")"
-        endpoint_manifest "$n" quiet >"$samples.fleet/changes/b$(printf '%05d' "$n")"
-    done
-    fleet_rule allow >"$samples.fleet/allow"
-    fleet_rule deny >"$samples.fleet/deny"
+# timed_load: applies the manifests on standard input, and prints the seconds until all hosts have them.
+timed_load() {
+    local began
+    cat >"$samples.load"
+    began=$EPOCHREALTIME
+    lab exec fab1 -- fabricctl apply --wait -f "$samples.load" >/dev/null || die "the apply failed"
+    jq -n "$EPOCHREALTIME - $began"
 }
 
-# endpoint_manifest NUMBER LABEL
-endpoint_manifest() {
-    printf -- '---\nkind: Endpoint\ndomain: many\nname: e-%d\nspec: { network: lan, addresses: [10.40.%d.%d], labels: { app: %s } }\n' \
-        "$1" $((1 + $1 / 200)) $((1 + $1 % 200)) "$2"
-}
-
-fleet_rule() {
-    cat <<YAML
-kind: SecurityPolicy
-domain: many
-name: answerer
-spec:
-  appliesTo: { matchLabels: { app: answerer } }
-  ingress: [{ action: $1, protocol: udp, ports: [11111, 11113] }]
-YAML
-}
-
-api_of() {
-    printf '/run/fabric-lab/%s/%s/api.sock\n' "$id" "$1"
-}
-
-first_packet() {
-    nsenter --net="/run/netns/$id-asker" "$load_tool" first --to 10.40.0.12:11113 --api "$(api_of fab1)" \
-        --allow "$samples.fleet/allow" --deny "$samples.fleet/deny" --times "$1" | sort -g |
-        awk '{ all[NR] = $1 } END { if (!NR) exit 1; at = int(NR * 0.99 + 0.999999); print all[at] }'
-}
-
-# changes SECONDS: percent of a CPU that the daemon of the host with the API takes, and of packets that its slow path had to
-# decide, while endpoints change and the server of the routed domain is asked as fast as it answers.
-changes() {
-    local period=$1 before after rate slow packets asking
-    lab exec fab1 -- fabricctl apply --wait -f "$samples.fleet/allow" >/dev/null
-    nsenter --net="/run/netns/$id-asker" sockperf ping-pong -i 10.40.0.12 -p 11111 -t $((period + 4)) -m 64 \
-        </dev/null >/dev/null 2>&1 &
-    asking=$!
-    sleep 2
-    exec {ask}> >(exec "$(tool examples/fabric-generations)" "$(dirname "$(find "/run/fabric-lab/$id/fab1/bpf" -name FLOWS)")" >"$samples.slow")
-    within 5 grep -qs 0 "$samples.slow" || die "the flows of fab1 cannot be read"
-    time_programs 1
-    packets=$(hooked_runs fab1)
-    before=$(daemon_ticks fab1)
-    rate=$("$load_tool" changes --api "$(api_of fab1)" --manifests "$samples.fleet/changes" --seconds "$period") ||
-        die "the changes were refused"
-    after=$(daemon_ticks fab1)
-    packets=$(($(hooked_runs fab1) - packets))
-    time_programs 0
-    echo >&"$ask"
-    within 5 two_lines "$samples.slow" || die "the flows of fab1 cannot be read again"
-    exec {ask}>&-
-    slow=$(tail -n 1 "$samples.slow")
-    kill "$asking" 2>/dev/null || true
-    say "$rate changes a second, $packets packets, of which $slow at most were decided again"
-    awk -v ticks=$((after - before)) -v hz="$(getconf CLK_TCK)" -v seconds="$period" -v slow="$slow" -v packets="$packets" \
-        'BEGIN { if (!packets) exit 1; print ticks / hz / seconds * 100, slow / packets * 100 }'
-}
-
-two_lines() {
-    (($(wc -l <"$1") >= 2))
-}
-
-# Runs of the first programs of a host: one at its underlay, one at its workloads' interfaces.
-hooked_runs() {
-    local pin sum=0 number
-    for number in $(find "/run/fabric-lab/$id/$1/bpf/fabric" -path '*/hooks/*-from_*-tcx' | while read -r pin; do
-        bpftool -j link show pinned "$pin" | jq .prog_id
-    done | sort -u); do
-        read -r _ number < <(program_time "$number")
-        sum=$((sum + number))
-    done
-    printf '%s\n' "$sum"
-}
-
-# Ticks of CPU time that a host's daemon took.
-daemon_ticks() {
-    local pid
-    read -r pid _ <"/run/fabric-lab/$id/$1/pid"
-    awk '{ sub(/.*\) /, ""); print $12 + $13 }' "/proc/$pid/stat"
-}
-
-# Resident bytes of a host's daemon.
-daemon_memory() {
-    local pid
-    read -r pid _ <"/run/fabric-lab/$id/$1/pid"
-    awk '$1 == "VmRSS:" { print $2 * 1024 }' "/proc/$pid/status"
-}
-
-# The least of a minute: the allocator gives back what is free when it comes to it.
-settled_memory() {
-    local least now try
-    least=$(daemon_memory "$1")
-    for ((try = 0; try < 12; try++)); do
-        sleep 5
-        now=$(daemon_memory "$1")
-        ((now >= least)) || least=$now
-    done
-    printf '%s\n' "$least"
-}
-
-# measure_fleet ENDPOINTS TIMES SECONDS: what was made for other rows goes first.
-measure_fleet() {
-    local memory value
-    stop_servers
+fresh_lab() {
     unmake_ways
-    lab up --hosts 3 >&2
-    memory=$(daemon_memory fab3)
-    make_fleet "$1"
-    fleet_sample memory $((($(settled_memory fab3) - memory) / $1))
-    say "allowing and denying $2 times"
-    value=$(first_packet "$2") || die "no first packets"
-    fleet_sample first_packet "$value"
-    say "changing endpoints for $3 s"
-    value=$(changes "$3") || die "no numbers of changes"
-    fleet_sample changes_cpu "${value% *}"
-    fleet_sample slow_share "${value#* }"
+    lab up --hosts "$1" --empty >&2
 }
 
-# fleet_sample ROW VALUE
-fleet_sample() {
-    printf '1 %s - fabric %s 0\n' "$1" "$2" >>"$samples"
+# daemon_get HOST PATH
+daemon_get() {
+    curl -fsS --unix-socket "$(api_of "$1")" "http://localhost$2"
+}
+
+# The number of compiles on each of five hosts, as a JSON list.
+compile_counts() {
+    local host
+    for host in fab{1..5}; do
+        daemon_get "$host" /metrics | awk '$1 == "fabric_compile_seconds_count" { print $2 }'
+    done | jq -sc .
+}
+
+fleet_tenants() {
+    local round one many tenfold before
+    for ((round = 1; round <= rounds; round++)); do
+        fresh_lab 5
+        timed_apply one 6000
+        one=$(awk '$1 == "apply_one_s" { last = $2 } END { print last }' "$samples")
+        fresh_lab 5
+        many=$(tenant_manifests 1000 | timed_load)
+        before=$(compile_counts)
+        timed_load <<<'{kind: Network, domain: t-500, name: new, spec: {subnets: [10.3.0.0/24]}}' >/dev/null
+        state_sample compiles "$(jq -n "[$before, $(compile_counts)] | transpose | map(.[1] - .[0]) | max")"
+        fresh_lab 5
+        tenfold=$(tenant_manifests 10000 | timed_load)
+        state_sample endpoints_s "$one"
+        state_sample tenants_s "$many"
+        state_sample tenants_ratio "$(jq -n "$many / $one")"
+        state_sample tenfold_ratio "$(jq -n "$tenfold / $many")"
+    done
+}
+
+fleet_hosts() {
+    local host pid before
+    local -a hosts=(fab{1..40})
+    fresh_lab ${#hosts[@]}
+    tenant_manifests 1000 | timed_load >"$samples.seconds" &
+    pid=$!
+    while kill -0 "$pid" 2>/dev/null; do
+        for host in fab1 fab2 fab20 fab40; do
+            daemon_get "$host" /v1/status
+        done
+        sleep 2
+    done >"$samples.status"
+    wait "$pid"
+    state_sample hosts_s "$(<"$samples.seconds")"
+    for host in "${hosts[@]}"; do
+        daemon_get "$host" /v1/status
+    done >>"$samples.status"
+    jq -r '.alarms[].name, "lost-" + .lost_peers[].name' "$samples.status" | sort -u | tee "$samples.alarms" >&2
+    state_sample hosts_alarms "$(wc -l <"$samples.alarms")"
+    sleep "$seconds"
+    before=$(daemon_ticks fab20)
+    sleep "$seconds"
+    state_sample hosts_cpu "$(jq -n "($(daemon_ticks fab20) - $before) / $(getconf CLK_TCK) / $seconds * 100")"
+    state_sample hosts_mb "$(($(daemon_memory fab20) / 1000000))"
+}
+
+fleet_peers() {
+    [[ -n ${FABRIC_BIN:-} ]] || quietly "$samples.log" cargo build --manifest-path "$repo/Cargo.toml" --release --locked \
+        -p fabric-tests --bin fabric-load -p fabric-node --bins -p membership --example fabric-peers || die "the build failed"
+    namespace "$id-peers"
+    in_namespace "$id-peers" "$(tool examples/fabric-peers)" 200 >>"$samples" || die "the peers failed"
+}
+
+# write_times: the milliseconds of 1,000 writes in a row, spread over three hosts, as a sorted JSON list.
+write_times() {
+    local host n
+    for host in fab1 fab2 fab3; do
+        for ((n = 0; n < 334; n++)); do
+            ((n == 0)) || echo next
+            printf '%s\n' "url = http://localhost/v1/apply" "unix-socket = $(api_of "$host")" 'fail' 'output = /dev/null' \
+                'write-out = "%{time_total}\n"' 'header = "Content-Type: application/yaml"' \
+                "data = \"{kind: Domain, name: written, spec: {description: $host $n}}\""
+        done | curl -sS --fail-early --config - || die "a write failed"
+    done | jq -sc 'map(. * 1000) | sort'
+}
+
+fleet_etcd() {
+    local round member host times cluster='' urls=''
+    "$repo/deploy/setup.sh" --for tests
+    fresh_lab 3
+    for ((round = 1; round <= rounds; round++)); do
+        state_sample plain_p99_ms "$(write_times | jq '.[length * 0.99 | floor]')"
+    done
+    ip -n "$id-underlay" address add 192.0.2.200/24 dev br0
+    for member in 0 1 2; do
+        cluster+=,m$member=http://192.0.2.200:238$member urls+="\"http://192.0.2.200:237$member\","
+    done
+    for member in 0 1 2; do
+        nsenter --net="/run/netns/$id-underlay" etcd --name "m$member" --data-dir "$samples.etcd/$member" \
+            --initial-cluster "${cluster#,}" --{listen,initial-advertise}-peer-urls="http://192.0.2.200:238$member" \
+            --{listen,advertise}-client-urls="http://192.0.2.200:237$member" </dev/null &>/dev/null &
+        servers+=("$!")
+    done
+    for host in fab1 fab2 fab3; do
+        printf '[store]\netcd = [%s]\n' "$urls" >>"/run/fabric-lab/$id/$host/config.toml"
+        lab stop "$host" >&2 && lab start "$host" >&2
+    done
+    for ((round = 1; round <= rounds; round++)); do
+        times=$(write_times)
+        state_sample etcd_p50_ms "$(jq '.[length / 2 | floor]' <<<"$times")"
+        state_sample etcd_p99_ms "$(jq '.[length * 0.99 | floor]' <<<"$times")"
+    done
 }

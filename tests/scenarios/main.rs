@@ -8,6 +8,7 @@ mod compatibility;
 mod endpoints;
 mod endurance;
 mod failure;
+mod fleet;
 mod functions;
 mod groups;
 mod history;
@@ -22,6 +23,7 @@ mod preflight;
 mod redeploy;
 mod routed;
 mod services;
+mod store;
 mod survival;
 mod tenants;
 mod traffic;
@@ -38,7 +40,9 @@ use fabric_tests::scenario::tiered;
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
     ("failure", failure::main),
+    ("fleet", fleet::main),
     ("upkeep", upkeep::main),
+    ("store", store::main),
     ("continuity", services::continuity),
     ("translation", services::translation),
     ("chains", chains::main),

@@ -33,6 +33,11 @@ impl Datapath {
             .load_function(&mut self.state, domain, name, hook, path, fail)
     }
 
+    /// Gives a domain that was never applied a local ID, so that functions can be loaded before its first port.
+    pub fn reserve_domain(&mut self, domain: &DomainName) -> Result<(), Error> {
+        self.assign_names(domain, [].into_iter()).map(drop)
+    }
+
     /// Removes a function. Packets in flight finish the old chain.
     pub fn remove_function(&mut self, domain: &DomainName, name: &Label) -> Result<(), FunctionError> {
         self.may_change()?;

@@ -4,6 +4,7 @@
 //! Start with [`types`], which scripts depend on.
 
 pub mod backend;
+pub(crate) mod disconnect;
 pub mod routes;
 pub(crate) mod server;
 pub mod types;

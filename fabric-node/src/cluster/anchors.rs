@@ -122,6 +122,7 @@ fn quorum_warning(view_reader: &ViewReader, gone: NodeId) -> String {
         [_] if members == 1 => String::new(),
         // Two anchors tolerate no failure, and there is no third node to promote.
         [_, other] if members == 2 => format!("; one alone is safer: `fabricctl anchor remove {}`", other.name),
+        _ if members >= 3 && view_reader.membership.lacks_anchors() => "; a live member will replace it".to_owned(),
         _ => "; `fabricctl anchor add NODE` makes another one".to_owned(),
     };
     format!(

@@ -44,14 +44,14 @@ If the node is already initialized, this changes nothing and exits with 0.
 
 --restore loads the objects of a backup, keeping their authors and times, and fails if a node already exists. The cluster
 gets a new ID: nodes must join again and users need new certificates. Attachments and allocated IPv4 addresses are not
-restored.")]
+restored. If etcd holds several clusters, name one with --restore etcd:CLUSTER-ID.")]
     Init {
         /// Display name of the cluster [default: the name in the backup, or fabric]
         #[arg(long, value_name = "NAME")]
         cluster_name: Option<Label>,
 
-        /// Restore objects from a file written by `fabricctl backup`
-        #[arg(long, value_name = "FILE")]
+        /// Restore objects from a file written by `fabricctl backup`; without FILE, from the etcd under [store]
+        #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "etcd")]
         restore: Option<PathBuf>,
 
         /// Node settings

@@ -1,4 +1,4 @@
-//! The `[discovery]` section, for finding members through etcd. This module checks which keys may be combined. The
+//! The `[discovery]` and `[store]` sections, which configure etcd clients. This module checks which keys may be combined. The
 //! files that they name are read on each use instead, so that they can be replaced while the node runs.
 
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use axum::http::Uri;
 use serde::Deserialize;
 
-/// `[discovery]`.
+/// `[discovery]` or `[store]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Discovery {

@@ -4,22 +4,22 @@ use std::fmt;
 
 use toml::de::{DeTable, DeValue};
 
+const ETCD_KEYS: &[&str] = &[
+    "etcd",
+    "prefix",
+    "ca_file",
+    "certificate_file",
+    "key_file",
+    "user",
+    "password_file",
+];
+
 /// Every key by section.
 const KEYS: &[(&str, &[&str])] = &[
     ("node", &["name", "data", "intent", "stop_timeout"]),
     ("mesh", &["listen", "advertise"]),
-    (
-        "discovery",
-        &[
-            "etcd",
-            "prefix",
-            "ca_file",
-            "certificate_file",
-            "key_file",
-            "user",
-            "password_file",
-        ],
-    ),
+    ("discovery", ETCD_KEYS),
+    ("store", ETCD_KEYS),
     ("wire", &["max"]),
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
     ("api", &["socket", "group", "https"]),

@@ -51,6 +51,8 @@ pub struct Config {
     pub mesh: Mesh,
     /// Member discovery through etcd.
     pub discovery: Discovery,
+    /// etcd as the store of objects. It has the same keys as `[discovery]`.
+    pub store: Discovery,
     /// The wire protocol versions.
     pub wire: Wire,
     /// The tunnel addresses and ports.
@@ -387,7 +389,7 @@ mod tests {
         (config.node.name, config.flow_log.path) = (None, None);
         config.underlay = Underlay::default();
         (config.api.group, config.api.https) = (None, None);
-        config.discovery = Discovery::default();
+        (config.discovery, config.store) = Default::default();
         assert_eq!(config, Config::default());
     }
 

@@ -85,20 +85,23 @@ fn configuration(settings: Settings) -> Result<(Config, Addresses), Failure> {
     let (config, host) = (load_config(settings)?.config, host::read());
     let invalid = |message: String| Err(Failure::new(Exit::Usage, message));
     config.discovery.etcd()?;
-    for (key, file) in [
-        ("ca_file", &config.discovery.ca_file),
-        ("certificate_file", &config.discovery.certificate_file),
-        ("key_file", &config.discovery.key_file),
-        ("password_file", &config.discovery.password_file),
-    ] {
-        if let Some(file) = file
-            && !config.discovery.etcd.is_empty()
-            && let Err(error) = std::fs::File::open(file)
-        {
-            return invalid(format!(
-                "cannot read {} ({error}): change discovery.{key}",
-                file.display()
-            ));
+    super::etcd_store(&config)?;
+    for (section, client) in [("discovery", &config.discovery), ("store", &config.store)] {
+        for (key, file) in [
+            ("ca_file", &client.ca_file),
+            ("certificate_file", &client.certificate_file),
+            ("key_file", &client.key_file),
+            ("password_file", &client.password_file),
+        ] {
+            if let Some(file) = file
+                && !client.etcd.is_empty()
+                && let Err(error) = std::fs::File::open(file)
+            {
+                return invalid(format!(
+                    "cannot read {} ({error}): change {section}.{key}",
+                    file.display()
+                ));
+            }
         }
     }
     if membership::service::node_of(&config.node.data).is_err() {

@@ -17,7 +17,7 @@ use membership::token::{Token, TokenTextError};
 
 use crate::config::args::{Cli, Command, Settings};
 use crate::config::resolve::ResolveError;
-use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, SavedFlags};
+use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Etcd, SavedFlags};
 use crate::exit::Exit;
 
 /// Maximum number of bytes read from standard input for a token.
@@ -173,6 +173,13 @@ impl From<ResolveError> for Failure {
     fn from(error: ResolveError) -> Self {
         Self::new(Exit::Usage, error.to_string())
     }
+}
+
+/// Validates `[store]`. Returns `None` if no server is configured.
+fn etcd_store(config: &Config) -> Result<Option<Etcd>, Failure> {
+    let to_failure =
+        |error: DiscoveryError| Failure::new(Exit::Usage, error.to_string().replace("discovery.", "store."));
+    config.store.etcd().map_err(to_failure)
 }
 
 impl From<DiscoveryError> for Failure {

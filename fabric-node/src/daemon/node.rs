@@ -10,6 +10,7 @@ use membership::service::TokenError;
 use overlay::object::Kind;
 
 use crate::api::backend::{Author, Backend, Chunks};
+use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::anchors::Anchors;
 use crate::api::types::ca::{Ca, CaRotate};
 use crate::api::types::chain::Push;
@@ -29,7 +30,7 @@ use crate::api::types::{
 use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::node_names;
 use crate::endpoint::local::LocalEndpoints;
-use crate::endpoint::{attach, detach};
+use crate::endpoint::{address_transfer, attach, detach};
 use crate::function;
 use crate::gateway;
 use crate::metrics::{Scrape, WorkMetrics};
@@ -162,7 +163,13 @@ impl Backend for Node {
         let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
         let mut cut = Flows::default();
         for (domain, writes) in unwritten {
-            observe::what_if::add_broken_connections(&self.agent, &domain, writes, &mut cut).await?;
+            unless_client_leaves(observe::what_if::add_broken_connections(
+                &self.agent,
+                &domain,
+                writes,
+                &mut cut,
+            ))
+            .await??;
         }
         Ok(Applied {
             cut: Some(cut).filter(|it| *it != Flows::default()),
@@ -305,6 +312,15 @@ impl Backend for Node {
 
     async fn remove_node(&self, author: &Author, node: &str, ask: RemoveQuery) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, node, disown = ask.disown, "remove a node");
+        if ask.disown {
+            return anchors::remove_node(&self.views, node, ask).await;
+        }
+        let mut names = self.views.node_names().into_iter();
+        if let Some((id, _)) = names.find(|(id, name)| [id.as_str(), name.as_str()].contains(&node)) {
+            address_transfer::wait_until_independent_of(&self.views, id).await;
+        }
+        // The removal must not invalidate a write that only etcd has.
+        self.objects.etcd.catch_up().await?;
         anchors::remove_node(&self.views, node, ask).await
     }
 
@@ -315,6 +331,7 @@ impl Backend for Node {
 
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, "leave the cluster");
+        address_transfer::wait_until_independent_of(&self.views, self.views.membership.id()).await;
         anchors::leave(&self.views).await
     }
 

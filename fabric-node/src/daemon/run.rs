@@ -29,6 +29,7 @@ use crate::context::Context;
 use crate::discovery;
 use crate::endpoint::address_release;
 use crate::endpoint::local::LocalEndpoints;
+use crate::etcd_store::EtcdStore;
 use crate::exit::Exit;
 use crate::function::fetch;
 use crate::gateway;
@@ -104,6 +105,7 @@ struct Running {
 }
 
 async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Result<Running, Failure> {
+    let store = super::etcd_store(config)?;
     // Report an uninitialized node before any other problem.
     service::node_of(&config.node.data)?;
     if let Some(path) = &config.flow_log.path {
@@ -188,7 +190,9 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             .clone()
             .run_until_cancelled_owned(fetch::run(context.clone())),
     );
+    let store = EtcdStore::start(store, &membership, &context.packages, stop_reconciler.clone());
     let status = Arc::new(StatusSources {
+        store: store.clone(),
         membership: membership.clone(),
         views: sight.clone(),
         reconcile: reconcile.clone(),
@@ -213,6 +217,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             views: sight.clone(),
             context: context.clone(),
             writes: writes.clone(),
+            etcd: store,
             progress: Default::default(),
         },
         endpoints: Arc::new(LocalEndpoints {

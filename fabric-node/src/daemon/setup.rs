@@ -12,6 +12,7 @@ use overlay::object::{Kind, Spec};
 use super::{Failure, LoadedConfig, host};
 use crate::backup::{self, Backup, Header, SavedVersion};
 use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
+use crate::etcd_store::{self, RestoreError};
 use crate::exit::Exit;
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
@@ -30,7 +31,10 @@ pub(super) async fn init(
     let host = host::read();
     let name = loaded.config.node_name(&host)?;
     let config = membership_config(&loaded.config, &host)?;
-    let backup = restore.map(read_backup).transpose()?;
+    let backup = match restore {
+        Some(source) => Some(read_source(&loaded.config, source).await?),
+        None => None,
+    };
     if let Some(required) = backup
         .as_ref()
         .and_then(required_version)
@@ -73,6 +77,28 @@ pub(super) async fn init(
     let next =
         "start the node (`systemctl start fabric-node`), then make tokens for others with `fabricctl token create`";
     save_flags(loaded, &outcome, next, out)
+}
+
+/// Reads what `--restore` names: a file, `etcd` or `etcd:CLUSTER-ID`.
+async fn read_source(config: &Config, source: &Path) -> Result<Backup, Failure> {
+    let text = source.to_string_lossy();
+    let cluster = text.strip_prefix("etcd:");
+    if source.is_file() || text != "etcd" && cluster.is_none() {
+        return read_backup(source);
+    }
+    let unconfigured = || {
+        Failure::new(
+            Exit::Usage,
+            "--restore needs a backup file, or `etcd` under [store] in the configuration",
+        )
+    };
+    let etcd = super::etcd_store(config)?.ok_or_else(unconfigured)?;
+    etcd_store::read_backup(&etcd, cluster)
+        .await
+        .map_err(|error| match error {
+            RestoreError::Unavailable(_) => Failure::new(Exit::TryAgain, error.to_string()),
+            _ => Failure::new(Exit::Refused, error.to_string()),
+        })
 }
 
 /// Reads and verifies a backup file.

@@ -104,7 +104,7 @@ impl Etcd {
     async fn client(&self, etcd: &crate::config::Etcd) -> Client {
         let connected = timeout(DEADLINE, async {
             loop {
-                if let Ok(mut client) = session::connect(etcd, &etcd.servers[1]).await
+                if let Ok(mut client) = crate::etcd::connect(etcd, &etcd.servers[1]).await
                     && client.status().await.is_ok()
                 {
                     return client;

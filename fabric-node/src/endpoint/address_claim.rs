@@ -6,6 +6,7 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net};
 use membership::claim::ClaimError;
 use membership::id::{Label, NodeId, Scope};
+use membership::record::Key;
 use membership::service::FactWrite;
 use overlay::address::claim_key;
 use overlay::fact::{AddressClaim, Content as _, FactKind};
@@ -97,7 +98,16 @@ pub(super) async fn claim_addresses(
     };
     for subnet in view.subnets_without_address(name) {
         let preferred = [before.addresses, &reusable(local, view, name)].concat();
-        let candidates = view.candidates(name, subnet, &preferred);
+        // Other hosts' claims for deleted endpoints come last: a host that is merely cut off may still reuse them.
+        let candidates = |claimed_elsewhere: bool| {
+            let (preferred, network) = (&preferred, &network);
+            view.candidates(name, subnet, preferred).filter(move |address| {
+                let address = IpAddr::V4(*address);
+                let is_foreign = !preferred.contains(&address) && is_published_elsewhere(local, view, network, address);
+                is_foreign == claimed_elsewhere
+            })
+        };
+        let candidates = candidates(false).chain(candidates(true));
         let claim = claim_in_subnet(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;
         writes.push(FactWrite {
             key: claim.key(),
@@ -107,8 +117,8 @@ pub(super) async fn claim_addresses(
     Ok(writes)
 }
 
-/// The addresses that a container's endpoint may reuse: those that this host still holds for deleted endpoints. No
-/// address is released while any member is offline, so without reuse, container churn would exhaust the subnet.
+/// The addresses that a container's endpoint may reuse: those that this host still holds for deleted endpoints. Releasing
+/// one takes 20 s or more, so without reuse, container churn would exhaust the subnet.
 fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
     let Some(seen) = view
         .endpoints
@@ -136,11 +146,11 @@ async fn claim_in_subnet(
     subnet: Ipv4Net,
     (candidates, before): (impl Iterator<Item = Ipv4Addr>, PreviousAddresses<'_>),
 ) -> Result<AddressClaim, ApiError> {
-    let scope = Scope::Domain(domain.clone());
+    let (scope, absent) = (Scope::Domain(domain.clone()), local.membership.absent_members());
     for address in candidates.take(CANDIDATES_MAX).map(IpAddr::V4) {
         match local
             .membership
-            .claim(scope.clone(), &claim_key(network, address))
+            .take_over(scope.clone(), &claim_key(network, address), &absent)
             .await
         {
             Ok(claim) => {
@@ -174,6 +184,21 @@ async fn claim_in_subnet(
     Err(ApiError::refused(format!(
         "{domain}/{name}: no address of {subnet} is free; give it one in spec.addresses or the network a larger subnet"
     )))
+}
+
+fn is_published_elsewhere(local: &LocalEndpoints, view: &View, network: &Label, address: IpAddr) -> bool {
+    let (scope, key) = (Scope::Domain(view.domain.clone()), fact_key(network, address));
+    let membership = &local.membership;
+    membership.read(|replica| {
+        replica
+            .facts_with_key(&scope, &key)
+            .any(|it| it.origin != membership.id())
+    })
+}
+
+/// The key under which any host publishes its claim on an address.
+pub(super) fn fact_key(network: &Label, address: IpAddr) -> Key {
+    FactKind::AddressClaim.key(&format!("{network}/{address}"))
 }
 
 /// Whether `host` has published that it holds `address` for `endpoint`.

@@ -1,8 +1,8 @@
 //! Releases the IP addresses that this host has claimed from the anchors and that no endpoint uses any more.
 //!
-//! The host withdraws its claim, waits until all members have applied the withdrawal, then asks the anchors to free the
-//! address. An offline member blocks this until it returns or is removed, because it may still map the address to the
-//! former endpoint. Objects that this software version cannot decode keep their addresses.
+//! The host withdraws its claim, waits until the domain's hosts have applied the withdrawal, then asks the anchors to
+//! free the address. An unreachable host only delays this. It may still map the address to the former endpoint, but no
+//! other host exchanges packets with that. Objects that this software version cannot decode keep their addresses.
 //!
 //! This module also asks the anchors to sign a claim again if it is in use and has too few signatures. The claim then
 //! stays valid if one of the anchors that signed it is removed.
@@ -12,9 +12,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use membership::id::Scope;
+use futures::future::join_all;
+use membership::id::{NodeId, Scope};
 use membership::record::Digest;
-use membership::service::{FactWrite, Liveness, Mark, WriteError};
+use membership::service::{FactWrite, Mark, WriteError};
 use overlay::fact::{AddressClaim, Content as _};
 use overlay::name::DomainName;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -23,7 +24,8 @@ use tokio_util::sync::CancellationToken;
 use super::address_recovery::AddressRecovery;
 use super::address_use::{AddressUse, PublishedClaims};
 use super::local::LocalEndpoints;
-use super::tunnel_claims;
+use super::{address_transfer, tunnel_claims};
+use crate::api::types::Programmed;
 use crate::rpc;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,7 +34,9 @@ const RELEASE_DELAY: Duration = Duration::from_secs(10);
 /// How long a block of SNAT ports must be unused before this host releases it. Servers may still hold connections from
 /// those ports in TIME-WAIT, and another host would not know which ports to avoid.
 const PORT_BLOCK_RELEASE_DELAY: Duration = Duration::from_millis(datapath::TIME_WAIT_LENGTH as u64);
-/// Timeout for all members to confirm that they have applied the withdrawal of an address claim.
+/// How long a release waits for an unreachable host, whose daemon may just be restarting.
+const UNREACHABLE_DELAY: Duration = Duration::from_secs(10);
+/// Timeout for the hosts to confirm that they have applied the withdrawal of an address claim.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of unused addresses to release in one batch.
 const RELEASE_BATCH_MAX: usize = 128;
@@ -43,7 +47,7 @@ const WITNESS_BATCH_MAX: usize = 32;
 /// Identifies an address claim of this host: the domain, and the key under which the anchors granted the address.
 type ClaimId = (DomainName, String);
 
-/// For each address claim that no endpoint uses, the time since which it has been unused.
+/// For each address claim that is unused, or being released, the time since which it has been.
 #[derive(Debug, Default)]
 struct IdleClaims(BTreeMap<ClaimId, Instant>);
 
@@ -83,30 +87,36 @@ struct AddressRelease {
 /// Periodically releases unused addresses and claims missing ones, for endpoints and tunnels, until `stop` is
 /// cancelled.
 pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
+    let all = async { tokio::join!(scan(&local), free(&local), address_transfer::run(&local)) };
+    stop.run_until_cancelled(all).await;
+}
+
+async fn scan(local: &LocalEndpoints) {
+    let mut ticks = tokio::time::interval(SCAN_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut release, mut lacking) = (AddressRelease::default(), AddressRecovery::default());
+    loop {
+        ticks.tick().await;
+        lacking.scan(local).await;
+        let addresses = async {
+            let weak = release.withdraw_unused(local).await?;
+            release.renew_witnesses(local, weak).await
+        };
+        let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(local));
+        if let Err(error) = addresses.and(tunnels) {
+            tracing::warn!(%error, "unused addresses cannot be released yet");
+        }
+    }
+}
+
+async fn free(local: &LocalEndpoints) {
     let mut ticks = tokio::time::interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut release = AddressRelease::default();
-    let mut lacking = AddressRecovery::default();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
-        let addresses = async {
-            let weak = release.withdraw_unused(&local).await?;
-            release.renew_witnesses(&local, weak).await?;
-            release.free_withdrawn(&local).await
-        };
-        let result = async {
-            lacking.scan(&local).await;
-            let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(&local));
-            addresses.and(tunnels)
-        };
-        tokio::select! {
-            () = stop.cancelled() => return,
-            result = result => if let Err(error) = result {
-                tracing::warn!(%error, "unused addresses cannot be released yet");
-            }
+        ticks.tick().await;
+        if let Err(error) = release.free_withdrawn(local).await {
+            tracing::warn!(%error, "unused addresses cannot be released yet");
         }
     }
 }
@@ -146,9 +156,8 @@ impl AddressRelease {
         }
         let mut due = self.idle.due(unused.keys(), Instant::now());
         due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_RELEASE_DELAY);
-        // An address cannot be freed while a member is offline. Keep the claims, so that this host can reuse the
-        // addresses.
-        if members.iter().any(|member| member.liveness != Liveness::Live) {
+        // Nothing can be freed without a quorum. Keep the claims, so that this host can reuse the addresses.
+        if !local.membership.is_quorum_reachable() {
             return Ok(weak);
         }
         for held in due.into_iter().take(RELEASE_BATCH_MAX) {
@@ -188,7 +197,7 @@ impl AddressRelease {
         });
         let mut writes: BTreeMap<DomainName, Vec<FactWrite>> = BTreeMap::new();
         let mut published: BTreeMap<DomainName, PublishedClaims> = BTreeMap::new();
-        let again = futures::future::join_all(again).await;
+        let again = join_all(again).await;
         let _guard = local.writes.lock().await;
         for (domain, before, after) in again.into_iter().flatten() {
             // Do not overwrite a claim that this host republished while it was waiting for the anchors.
@@ -212,26 +221,38 @@ impl AddressRelease {
         Ok(())
     }
 
-    /// Asks the anchors to free the addresses that this host has stopped claiming, once every member knows of that. As
+    /// Asks the anchors to free the addresses that this host has stopped claiming, once the hosts know of that. As
     /// a safeguard, it skips any address for which this host still publishes a claim.
     async fn free_withdrawn(&mut self, local: &LocalEndpoints) -> Result<(), WriteError> {
-        for (domain, mut keys) in by_domain(local, local.membership.keys_being_released().await?) {
-            let look = || PublishedClaims::read(local, &domain);
-            let Some(published) = self.panicked.catch_panic(&domain, root(local, &domain), look) else {
+        let mut withdrawn = by_domain(local, local.membership.keys_being_released().await?);
+        let all = withdrawn
+            .iter()
+            .flat_map(|(domain, keys)| keys.iter().map(|key| (domain.clone(), key.clone())));
+        self.idle.due(Vec::from_iter(all).iter(), Instant::now());
+        let (mut confirmations, idle) = (Vec::new(), &self.idle.0);
+        for (domain, keys) in &mut withdrawn {
+            let look = || (PublishedClaims::read(local, domain), local.context.hosts(domain));
+            let Some((published, hosts)) = self.panicked.catch_panic(domain, root(local, domain), look) else {
                 continue;
             };
             keys.retain(|key| !published.may_contain(key));
-            keys.truncate(RELEASE_BATCH_MAX);
-            let scope = Scope::Domain(domain);
-            if keys.is_empty() || !is_applied_by_all(local, &scope).await {
-                continue;
-            }
-            let freed = keys.iter().map(|key| local.membership.free(&scope, key));
-            for freed in futures::future::join_all(freed).await {
-                freed?;
-            }
+            confirmations.push(async move {
+                let scope = Scope::Domain(domain.clone());
+                let asked = confirm_own_facts(local, &scope, &hosts).await;
+                let has_waited = |key: &String| idle[&(domain.clone(), key.clone())].elapsed() >= UNREACHABLE_DELAY;
+                keys.retain(|key| asked.pending.is_empty() && (asked.unreachable.is_empty() || has_waited(key)));
+                Vec::from_iter(keys.iter().map(|key| (scope.clone(), key.clone())))
+            });
         }
-        Ok(())
+        let ready = Vec::from_iter(
+            join_all(confirmations)
+                .await
+                .into_iter()
+                .flatten()
+                .take(RELEASE_BATCH_MAX),
+        );
+        let freed = ready.iter().map(|(scope, key)| local.membership.free(scope, key));
+        join_all(freed).await.into_iter().try_for_each(|freed| freed.map(drop))
     }
 }
 
@@ -273,9 +294,9 @@ impl IdleClaims {
     }
 }
 
-/// Asks every member whether it has applied all facts that this host published in a domain, and returns true if all
-/// have. For cluster-wide facts (`Scope::System`), having received them is enough.
-pub(crate) async fn is_applied_by_all(local: &LocalEndpoints, scope: &Scope) -> bool {
+/// Asks the hosts whether they have applied all facts that this host published in a domain. For cluster-wide facts
+/// (`Scope::System`), having received them is enough.
+pub(super) async fn confirm_own_facts(local: &LocalEndpoints, scope: &Scope, hosts: &BTreeSet<NodeId>) -> Programmed {
     let here = local.membership.id();
     let mark = local.membership.read(|replica| {
         let head = replica.head(scope, here)?;
@@ -286,13 +307,7 @@ pub(crate) async fn is_applied_by_all(local: &LocalEndpoints, scope: &Scope) -> 
             seq: head.seq,
         })
     });
-    let Some(mark) = mark else {
-        // This host has published no facts here, so there is nothing for the members to apply.
-        return true;
-    };
-    let members: BTreeSet<_> = local.membership.members().iter().map(|member| member.id).collect();
-    let asked = rpc::confirm(&local.context, &[mark], &members, Instant::now() + CONFIRM_TIMEOUT).await;
-    asked.pending.is_empty() && asked.unreachable.is_empty()
+    rpc::confirm(&local.context, mark.as_slice(), hosts, Instant::now() + CONFIRM_TIMEOUT).await
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use membership::id::Scope;
+use membership::id::{NodeId, Scope};
 use membership::record::{Fact, Key};
 use overlay::fact::{AddressClaim, Content as _, FactKind};
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Kind;
 use overlay::view::View;
 
+use super::address_transfer::claimant;
 use super::local::LocalEndpoints;
 
 /// The address claims that this host publishes in a domain, indexed by the key that names the address.
@@ -54,6 +55,10 @@ pub(super) struct AddressUse {
     pub(super) view: Option<View>,
     /// Whether the Domain object exists, even if it cannot be decoded.
     domain_exists: bool,
+    /// The keys of the published claims that a later host of their endpoint has taken over.
+    transferred: BTreeSet<String>,
+    /// The members that cannot withdraw the port blocks of their deleted endpoints.
+    absent: BTreeSet<NodeId>,
 }
 
 impl AddressUse {
@@ -63,8 +68,20 @@ impl AddressUse {
             let object = replica.intent(&Scope::Domain(domain.clone()), &key);
             object.is_some_and(|versions| versions.visible().body.is_some())
         });
+        let (published, scope) = (PublishedClaims::read(local, domain), Scope::Domain(domain.clone()));
+        let is_transferred = |claim: &AddressClaim| {
+            let key = claim.key();
+            local.membership.read(|replica| {
+                let newest = replica.facts_with_key(&scope, &key).max_by_key(|it| it.stamp);
+                let other = newest.filter(|it| it.origin != local.membership.id());
+                other.and_then(claimant).is_some_and(|it| it == claim.endpoint)
+            })
+        };
+        let transferred = published.claims.iter().filter(|(_, claim)| is_transferred(claim));
         Self {
-            published: PublishedClaims::read(local, domain),
+            transferred: transferred.map(|(key, _)| key.clone()).collect(),
+            absent: local.membership.absent_members(),
+            published,
             view,
             domain_exists: is_there,
         }
@@ -73,13 +90,14 @@ impl AddressUse {
     /// Returns those of the claims in `keys` whose address or SNAT port block nothing uses. Each comes with the key of
     /// the fact to withdraw, if this host publishes the claim.
     pub(super) fn unused(&self, keys: Vec<String>) -> Vec<(String, Option<Key>)> {
-        let blocks: BTreeSet<_> = self
-            .view
-            .iter()
-            .flat_map(|view| view.edge.all_blocks())
-            .map(|it| it.claim_key())
-            .collect();
-        let unused = keys.into_iter().filter(|key| !self.uses(key) && !blocks.contains(key));
+        let lists = self.view.iter().flat_map(|view| {
+            let lists = view.edge.blocks.iter();
+            lists.filter(|(name, ((_, host), _))| view.endpoints.contains_key(*name) || !self.absent.contains(host))
+        });
+        let blocks = BTreeSet::from_iter(lists.flat_map(|(_, (_, it))| &it.0).map(|it| it.claim_key()));
+        let unused = keys
+            .into_iter()
+            .filter(|key| self.transferred.contains(key) || !self.uses(key) && !blocks.contains(key));
         unused
             .map(|key| {
                 let fact_key = self.published.claims.get(&key).map(AddressClaim::key);
@@ -91,7 +109,8 @@ impl AddressUse {
     /// The published claims whose address is in use, and for which `lacks` reports too few anchor signatures.
     pub(super) fn weak_claims(&self, lacks: impl Fn(&AddressClaim) -> bool) -> Vec<AddressClaim> {
         let published = self.published.claims.iter();
-        let weak = published.filter(|(key, published)| lacks(published) && self.uses(key));
+        let weak =
+            published.filter(|(key, published)| lacks(published) && self.uses(key) && !self.transferred.contains(*key));
         weak.map(|(_, published)| published.clone()).collect()
     }
 
@@ -131,7 +150,6 @@ impl AddressUse {
 mod tests {
     use membership::claim::Claim;
     use membership::hlc::Stamp;
-    use membership::id::NodeId;
     use membership::record::{Body, Digest, Dot, Intent, VersionVector};
     use overlay::address::claim_key;
     use overlay::cluster::Cluster;
@@ -224,6 +242,8 @@ mod tests {
             view: View::of(&domain, &intents, [&fact], &cluster, &|_| counts.then_some(1)),
             published: PublishedClaims::from_facts([&fact].into_iter()),
             domain_exists: objects.contains(&"Domain"),
+            transferred: BTreeSet::new(),
+            absent: BTreeSet::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 mod address_claim;
 pub(crate) mod address_recovery;
 pub(crate) mod address_release;
+pub(crate) mod address_transfer;
 mod address_use;
 pub(crate) mod attach;
 pub(crate) mod binding;

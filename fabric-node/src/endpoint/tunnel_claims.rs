@@ -12,7 +12,7 @@ use membership::service::{FactWrite, Membership, WriteError};
 use overlay::address::tunnel_claim_key;
 use overlay::fact::{Content as _, FactKind, TunnelClaim, Vtep};
 
-use super::address_release::is_applied_by_all;
+use super::address_release::confirm_own_facts;
 use super::local::LocalEndpoints;
 use crate::reconcile::views::ViewReader;
 
@@ -117,12 +117,18 @@ fn if_tunnel_claim((scope, key): (Scope, String)) -> Option<String> {
     (scope == Scope::System && key == tunnel_claim_key(address)).then_some(key)
 }
 
-/// Asks the anchors to free the tunnel addresses whose claims this host withdrew, once every member has received the
-/// withdrawal.
+/// Asks the anchors to free the tunnel addresses whose claims this host withdrew, once every reachable member has
+/// received the withdrawal.
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
     let given_up = local.membership.keys_being_released().await?.into_iter();
     let keys: Vec<String> = given_up.filter_map(if_tunnel_claim).collect();
-    if keys.is_empty() || !is_applied_by_all(local, &Scope::System).await {
+    let members = BTreeSet::from_iter(local.views.node_names().into_keys());
+    if keys.is_empty()
+        || !confirm_own_facts(local, &Scope::System, &members)
+            .await
+            .pending
+            .is_empty()
+    {
         return Ok(());
     }
     for key in keys {

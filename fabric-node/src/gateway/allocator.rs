@@ -6,6 +6,8 @@ use std::time::Duration;
 use datapath::{GATEWAY_INTERVAL, NatTables, PortId, PortUse};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use membership::id::Scope;
+use overlay::fact::FactKind;
 use overlay::name::DomainName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -76,7 +78,8 @@ impl<'a> Allocator<'a> {
                 () = sleep(if self.ports.is_empty() { REST } else { GATEWAY_INTERVAL }) => {}
             }
             if passed.elapsed() >= REST {
-                self.due.extend(self.local.views.domains());
+                self.due.extend(self.workloads.keys().cloned());
+                self.due.extend(self.domains_with_own_blocks());
                 self.domains
                     .retain(|domain, it| it.is_none() || self.due.contains(domain));
                 passed = Instant::now();
@@ -85,6 +88,19 @@ impl<'a> Allocator<'a> {
             self.replay();
             passes.extend(self.take_due().into_iter().map(DomainPorts::run_pass));
         }
+    }
+
+    fn domains_with_own_blocks(&self) -> Vec<DomainName> {
+        let membership = &self.local.membership;
+        membership.read(|replica| {
+            let domains = replica.scopes().filter_map(|scope| {
+                let Scope::Domain(domain) = scope else { return None };
+                let mut own = replica.facts_from(scope, membership.id());
+                own.any(|it| FactKind::PortBlocks.matches(&it.key))
+                    .then(|| domain.clone())
+            });
+            domains.collect()
+        })
     }
 
     /// Replays the held packets, except those that a running or imminent pass may help.

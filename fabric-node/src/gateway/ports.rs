@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use datapath::PortUse;
 use membership::id::{NodeId, Scope};
-use membership::record::{BATCH_RECORDS_MAX, Key};
+use membership::record::{BATCH_RECORDS_MAX, Fact, Key};
+use membership::replica::Replica;
 use membership::service::{FactWrite, Mark};
 use overlay::fact::{Content as _, FactKind};
 use overlay::forwarding::Location;
@@ -103,10 +104,15 @@ impl<'a> DomainPorts<'a> {
     /// blocks again, because removing a node releases the claims that it made.
     async fn pass(&mut self, domain: &DomainName, reclaim: bool) -> Result<(), ApiError> {
         let (local, scope, mut seen) = (self.local, Scope::Domain(domain.clone()), EdgeView::default());
+        let absent = local.membership.absent_members();
         if !self.users.is_empty() {
-            local
-                .membership
-                .read(|replica| replica.facts(&scope).for_each(|fact| _ = seen.read_fact(fact)));
+            local.membership.read(|replica| {
+                let counts = |fact: &&Fact| !absent.contains(&fact.origin) || has_endpoint(replica, &scope, &fact.key);
+                replica
+                    .facts(&scope)
+                    .filter(counts)
+                    .for_each(|fact| _ = seen.read_fact(fact));
+            });
         }
         let mut by_age: Vec<_> = seen.blocks.iter().collect();
         by_age.sort_by_key(|(_, (rank, _))| *rank);
@@ -119,6 +125,7 @@ impl<'a> DomainPorts<'a> {
                 local,
                 scope: &scope,
                 holders,
+                absent,
             },
             self.withdrawals(domain),
         );
@@ -225,16 +232,11 @@ impl<'a> DomainPorts<'a> {
         let (scope, here) = (Scope::Domain(domain.clone()), self.local.membership.id());
         let users: BTreeSet<_> = self.users.values().map(|it| it.workload.name.as_str()).collect();
         let gone: BTreeMap<Key, bool> = self.local.membership.read(|replica| {
-            let exists = |key: &Key| {
-                replica
-                    .intent(&scope, &Key::new(Kind::Endpoint.as_str(), &key.name))
-                    .is_some_and(|it| it.visible().body.is_some())
-            };
             let own = replica
                 .facts_from(&scope, here)
                 .filter(|it| FactKind::PortBlocks.matches(&it.key) && it.body.is_some());
             own.filter(|it| !users.contains(&*it.key.name))
-                .map(|it| (it.key.clone(), exists(&it.key)))
+                .map(|it| (it.key.clone(), has_endpoint(replica, &scope, &it.key)))
                 .collect()
         });
         self.departed.retain(|key, _| gone.contains_key(key));
@@ -243,6 +245,12 @@ impl<'a> DomainPorts<'a> {
         });
         due.map(|(key, _)| FactWrite { key, body: None }).collect()
     }
+}
+
+/// Whether the endpoint that a fact is about exists.
+fn has_endpoint(replica: &Replica, scope: &Scope, fact: &Key) -> bool {
+    let endpoint = replica.intent(scope, &Key::new(Kind::Endpoint.as_str(), &fact.name));
+    endpoint.is_some_and(|it| it.visible().body.is_some())
 }
 
 fn fact(endpoint: &EndpointName, blocks: Vec<PortBlock>) -> Result<FactWrite, ApiError> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use datapath::PortUse;
 use futures::future::join_all;
-use membership::id::Scope;
+use membership::id::{NodeId, Scope};
 use overlay::name::EndpointName;
 use overlay::object::GatewaySpec;
 use overlay::view::edge::PortBlock;
@@ -42,6 +42,8 @@ pub(super) struct Claims<'a> {
     pub(super) scope: &'a Scope,
     /// The endpoint that owns each block. If the facts of several endpoints contain a block, the newest fact wins.
     pub(super) holders: BTreeMap<(IpAddr, u16, u16), EndpointName>,
+    /// The members whose unused blocks may be taken over.
+    pub(super) absent: BTreeSet<NodeId>,
 }
 
 impl User {
@@ -164,7 +166,7 @@ impl Claims<'_> {
         let claims = blocks.iter().copied().map(|it| async move {
             self.local
                 .membership
-                .claim(self.scope.clone(), &it.claim_key())
+                .take_over(self.scope.clone(), &it.claim_key(), &self.absent)
                 .await
                 .map(|_| it)
         });

@@ -15,6 +15,7 @@ use super::history::spec;
 use super::privilege;
 use super::store::ObjectStore;
 use super::version::{self, Guarded};
+use super::writer::Reach;
 use crate::api::backend::Author;
 use crate::api::types::changes::{Conflict, ConflictVersion, Conflicts, Resolved, VoidVersion};
 use crate::api::types::error::{ApiError, Code, Detail};
@@ -158,7 +159,7 @@ pub(crate) async fn resolve(
     only_if: Option<Precondition>,
 ) -> Result<Resolved, ApiError> {
     let (scope, key) = (Scope::Domain(domain.clone()), kind.key(name));
-    let _guard = store.writes.lock_domain(author, domain).await;
+    let (writer, _guard) = store.lock_domain(author, domain, Reach::Cluster).await?;
     let held = store.membership.read(|replica| replica.intent(&scope, &key).cloned());
     let held = held.ok_or_else(|| {
         let what = title(kind, domain, name);
@@ -196,9 +197,8 @@ pub(crate) async fn resolve(
         .map(|body| version::inherit_age(store, &scope, &key, body));
     let author = store.views.author(author);
     let deleted = body.is_none();
-    let written = store
-        .membership
-        .write_intent_if(scope, &author, vec![IntentWrite { key, body }], preconditions)
+    let written = writer
+        .write(scope, &author, vec![IntentWrite { key, body }], preconditions)
         .await;
     written.map_err(|error| version::write_error(store, error, &guarded))?;
     tracing::info!(%author, %domain, %kind, %name, %take, "a conflict was resolved");

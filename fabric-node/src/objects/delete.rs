@@ -9,6 +9,7 @@ use overlay::object::Kind;
 
 use super::store::ObjectStore;
 use super::version::{self, Guarded};
+use super::writer::Reach;
 use super::{privilege, read, replicas};
 use crate::api::backend::Author;
 use crate::api::types::error::{ApiError, Code, Detail};
@@ -33,7 +34,11 @@ pub(crate) async fn delete(
     only_if: Option<Precondition>,
 ) -> Result<(Deleted, Vec<Key>), ApiError> {
     replicas::check(&store.views, ask.replicas)?;
-    let guard = store.writes.lock_domain(author, domain).await;
+    let scope = Scope::Domain(domain.clone());
+    // A cascade may reach shared objects.
+    let local_only = ask.dry_run || !ask.cascade && store.is_hosted(&scope, &kind.key(name), None);
+    let reach = if local_only { Reach::Local } else { Reach::Domain };
+    let (writer, guard) = store.lock_domain(author, domain, reach).await?;
     let gone = store
         .views
         .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))
@@ -43,7 +48,7 @@ pub(crate) async fn delete(
         author,
         gone.iter().map(|(kind, name)| (domain, *kind, name, None)),
     )?;
-    let (author, scope) = (store.views.author(author), Scope::Domain(domain.clone()));
+    let author = store.views.author(author);
     let guarded: Vec<Guarded> = only_if
         .map(|asked| Guarded {
             scope: scope.clone(),
@@ -83,13 +88,12 @@ pub(crate) async fn delete(
             })
             .collect();
         // The object itself is in the last batch, but its precondition is checked before every batch.
-        let written = store
-            .membership
-            .write_intent_if(scope.clone(), &author, writes, preconditions.clone())
+        let written = writer
+            .write(scope.clone(), &author, writes, preconditions.clone())
             .await;
         marks.push(written.map_err(|error| version::write_error(store, error, &guarded))?);
     }
-    drop(guard);
+    drop((guard, writer));
     tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
     answer.replicated = replicas::wait(&store.views, &marks, ask.replicas).await;
     Ok((answer, Vec::new()))

@@ -12,6 +12,7 @@ use overlay::forwarding::ConditionReason;
 use overlay::forwarding::Segment;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::store::ObjectStore;
@@ -108,7 +109,7 @@ fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<M
 struct Reader<'a> {
     store: &'a ObjectStore,
     members: BTreeMap<NodeId, Member>,
-    applied: AppliedState,
+    applied: watch::Receiver<AppliedState>,
 }
 
 impl<'a> Reader<'a> {
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
         Self {
             store,
             members,
-            applied: store.context.reconcile.applied().borrow().clone(),
+            applied: store.context.reconcile.applied(),
         }
     }
 
@@ -206,7 +207,8 @@ impl<'a> Reader<'a> {
     }
 
     fn conditions(&self, domain: &Label, kind: Kind, name: &Label) -> Vec<Condition> {
-        let Some(applied_domain) = self.applied.domains.get(domain) else {
+        let applied = self.applied.borrow();
+        let Some(applied_domain) = applied.domains.get(domain) else {
             return Vec::new();
         };
         let known = applied_domain

@@ -14,12 +14,14 @@ use overlay::view::View;
 
 use super::history::{self, Change, Changes, display_name, scope};
 use super::store::ObjectStore;
+use super::writer::{ObjectWriter, Reach};
 use super::{blocking, privilege, version};
 use crate::api::backend::Author;
 use crate::api::types::changes::{RolledBack, RolledBackObject, Written};
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::moment::Moment;
 use crate::display::{node_names, rfc3339, title};
+use crate::etcd_store::WriteFailure;
 
 /// Restores a domain's objects to their state at `to`.
 pub(crate) async fn rollback(
@@ -29,7 +31,8 @@ pub(crate) async fn rollback(
     to: &Moment,
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
-    let _guard = store.writes.lock_domain(author, domain).await;
+    let reach = if dry_run { Reach::Local } else { Reach::Cluster };
+    let (writer, _guard) = store.lock_domain(author, domain, reach).await?;
     let mut changes = history::changes(&store.views, domain, to).await?;
     skip_containers(&mut changes.changes);
     if let Author::Restricted(..) = author {
@@ -59,7 +62,7 @@ pub(crate) async fn rollback(
     };
     if !dry_run && !changes.changes.is_empty() {
         let author = store.views.author(author);
-        write(store, &author, domain, changes.changes).await?;
+        write((store, &writer), &author, domain, changes.changes).await?;
         tracing::info!(%author, %domain, to = %done.to, objects = done.objects.len(), "rolled back");
     }
     Ok(done)
@@ -100,7 +103,12 @@ fn skip_protected(store: &ObjectStore, domain: &Label, changes: &mut Vec<Change>
     });
 }
 
-async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<Change>) -> Result<(), ApiError> {
+async fn write(
+    (store, writer): (&ObjectStore, &ObjectWriter<'_>),
+    author: &str,
+    domain: &Label,
+    changes: Vec<Change>,
+) -> Result<(), ApiError> {
     let (mut writes, mut preconditions) = (Vec::new(), Vec::new());
     for Change { key, then, now } in changes {
         preconditions.push(ExpectedVersions {
@@ -111,12 +119,9 @@ async fn write(store: &ObjectStore, author: &str, domain: &Label, changes: Vec<C
         let body = body.map(|body| version::inherit_age(store, &scope(domain), &key, body));
         writes.push(IntentWrite { key, body });
     }
-    let written = store
-        .membership
-        .write_intent_if(scope(domain), author, writes, preconditions)
-        .await;
+    let written = writer.write(scope(domain), author, writes, preconditions).await;
     written.map(drop).map_err(|error| match error {
-        WriteError::Changed(key) => ApiError::try_again(format!(
+        WriteFailure::Replica(WriteError::Changed(key)) => ApiError::try_again(format!(
             "{} was changed concurrently; nothing was changed: try again",
             display_name(domain, &key)
         )),

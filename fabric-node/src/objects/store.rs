@@ -7,6 +7,7 @@ use membership::service::Membership;
 
 use crate::api::types::Progress;
 use crate::context::Context;
+use crate::etcd_store::EtcdStore;
 use crate::reconcile::views::ViewReader;
 use crate::write_lock::WriteLock;
 
@@ -18,6 +19,7 @@ pub(crate) struct ObjectStore {
     pub(crate) context: Context,
     /// Held from checking a change until it is written.
     pub(crate) writes: Arc<WriteLock>,
+    pub(crate) etcd: EtcdStore,
     pub(crate) progress: ApplyProgress,
 }
 

@@ -12,6 +12,7 @@ use super::store::ObjectStore;
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::version::{Precondition, Version};
 use crate::display::rfc3339;
+use crate::etcd_store::WriteFailure;
 
 /// The first cluster version in which objects record their age: since when they have held exclusive resources such as a
 /// VNI.
@@ -88,9 +89,9 @@ fn holds(asked: &Precondition, held: Option<&Siblings>) -> bool {
 }
 
 /// Converts a write error. A change between the check and the write is reported as a failed precondition.
-pub(crate) fn write_error(store: &ObjectStore, error: WriteError, guarded: &[Guarded]) -> ApiError {
+pub(crate) fn write_error(store: &ObjectStore, error: WriteFailure, guarded: &[Guarded]) -> ApiError {
     match &error {
-        WriteError::Changed(key) => {
+        WriteFailure::Replica(WriteError::Changed(key)) => {
             let wrong: Vec<Guarded> = guarded.iter().filter(|it| it.key == *key).cloned().collect();
             precondition_error(store, &wrong)
         }

@@ -57,7 +57,7 @@ impl Reconciler {
             .try_for_each(|domain| self.program_health(domain))
             .is_err()
         {
-            self.mark_everything();
+            self.mark_installed();
         }
     }
 

@@ -10,12 +10,14 @@ use membership::id::Scope;
 use membership::record::Digest;
 use membership::replica::Replica;
 use overlay::cluster::Cluster;
+use overlay::compile::dependencies::{ClusterChange, Dependencies};
 use overlay::fact::FactKind;
 use overlay::follow::{Holdings, IncrementalState, Part};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::name::DomainName;
 use overlay::view::View;
 
+use super::caches::ClaimRules;
 use super::views::ViewReader;
 use super::withdraw::OutdatedFact;
 use crate::metrics::WorkMetrics;
@@ -27,8 +29,9 @@ pub(crate) struct IncrementalCompiler(BTreeMap<DomainName, CompiledDomain>);
 /// The incremental compilation state of one domain.
 #[derive(Debug)]
 pub(crate) struct CompiledDomain {
-    /// The cluster-wide inputs of the last full compilation.
+    /// The latest cluster-wide inputs for which the compiled state is known to hold.
     pub(crate) inputs: Inputs,
+    dependencies: Dependencies,
     /// The replica's change counter for the domain at the last compilation.
     pub(crate) revision: u64,
     pub(crate) compiler: IncrementalState,
@@ -36,12 +39,11 @@ pub(crate) struct CompiledDomain {
     stale: bool,
 }
 
-/// Cluster-wide inputs. If they change, the domain is compiled in full.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Cluster-wide inputs. If they change, the domains concerned are compiled in full.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Inputs {
     pub(crate) cluster: Arc<Cluster>,
-    /// Version of the anchor list, against which claims are verified.
-    pub(crate) anchors_version: u64,
+    pub(crate) claim_rules: ClaimRules,
 }
 
 /// A snapshot of a domain, ready to be compiled.
@@ -72,7 +74,7 @@ pub(crate) enum CompileScope {
 /// The desired state of a domain on this host.
 #[derive(Debug)]
 pub(crate) struct Desired {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inputs: Inputs,
     /// Digest of the records that were compiled.
     pub(crate) root: Digest,
     /// This host's facts about endpoints that are not attached here any more.
@@ -110,7 +112,7 @@ impl IncrementalCompiler {
             });
             if let Some(change) = advanced {
                 return Desired {
-                    cluster: look.inputs.cluster,
+                    inputs: look.inputs,
                     root: look.root,
                     outdated: look.outdated,
                     undecodable: look.undecodable,
@@ -128,13 +130,13 @@ impl IncrementalCompiler {
             undecodable,
             to_compile: what,
         } = look;
-        let cluster = ground.cluster.clone();
         let order = match what {
             CompileScope::Full(whole) => {
                 let (view, holdings) = *whole;
                 let (followed, forwarding) = work.time_compile(|| IncrementalState::start(&view, here, holdings));
                 let entry = CompiledDomain {
-                    inputs: ground,
+                    inputs: ground.clone(),
+                    dependencies: Dependencies::of(&view, &forwarding),
                     revision: moment,
                     compiler: followed,
                     stale: false,
@@ -145,12 +147,38 @@ impl IncrementalCompiler {
             CompileScope::Partial(_) | CompileScope::Absent => Update::Remove,
         };
         Desired {
-            cluster,
+            inputs: ground,
             root,
             outdated,
             undecodable,
             update: order,
         }
+    }
+
+    /// Moves all domains from the inputs `before` to `after`. Returns those that must be compiled again.
+    pub(crate) fn change_inputs(&mut self, views: &ViewReader, before: &Inputs, after: &Inputs) -> Vec<DomainName> {
+        let change = ClusterChange::between(&before.cluster, &after.cluster, views.membership.id());
+        let is_concerned = |domain: &DomainName, entry: &CompiledDomain| {
+            let scope = Scope::Domain(domain.clone());
+            views.membership.read(|replica| {
+                let publishes = |host| {
+                    replica
+                        .facts_from(&scope, host)
+                        .any(|it| FactKind::of(&it.key).is_some())
+                };
+                let has_claims = || replica.facts(&scope).any(|it| FactKind::AddressClaim.matches(&it.key));
+                change.concerns(&entry.dependencies, publishes)
+                    || before.claim_rules != after.claim_rules && has_claims()
+            })
+        };
+        let concerned = self.0.extract_if(.., |domain, entry| {
+            std::mem::replace(&mut entry.inputs, after.clone()) != *after && is_concerned(domain, entry)
+        });
+        concerned.map(|(domain, _)| domain).collect()
+    }
+
+    pub(crate) fn is_compiled(&self, domain: &DomainName) -> bool {
+        self.0.contains_key(domain)
     }
 
     /// Forces a full compilation on the next pass, for when the domain's state in the datapath is unknown.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use datapath::{Datapath, PortState};
 use membership::id::Scope;
 use membership::service::Membership;
-use overlay::cluster::Cluster;
+use overlay::forwarding::Change;
 use overlay::name::{DomainName, EndpointName};
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -21,7 +21,7 @@ use self::applied::{AppliedDomain, AppliedState};
 use self::directory::Directory;
 pub(crate) use self::handle::{FunctionFile, Handle};
 use self::handle::{QUERY_TIMEOUT, Query};
-use self::incremental::{Desired, IncrementalCompiler, Update};
+use self::incremental::{Desired, IncrementalCompiler, Inputs, Update};
 use self::initial_sync::InitialSync;
 use self::local_ids::LocalIds;
 use self::paths::ProbeTargets;
@@ -34,6 +34,7 @@ use crate::metrics::WorkMetrics;
 
 pub(crate) mod announce;
 pub(crate) mod applied;
+mod caches;
 pub(crate) mod directory;
 pub(crate) mod gateways;
 mod handle;
@@ -97,7 +98,11 @@ pub(crate) struct Reconciler {
     port: u16,
     queue: WorkQueue,
     initial_sync: InitialSync,
-    cluster: Arc<Cluster>,
+    inputs: Inputs,
+    /// The replica's change count when changed domains were last queued.
+    change_count: u64,
+    /// The domains that are known to have nothing in the datapath.
+    idle: BTreeSet<DomainName>,
     compiler: IncrementalCompiler,
     queries: mpsc::Receiver<Query>,
     applied: watch::Sender<AppliedState>,
@@ -130,7 +135,7 @@ impl Reconciler {
             passes_started: begun.clone(),
             directory: Directory::default(),
         };
-        let (agenda, first, cluster, following) = Default::default();
+        let (agenda, first, following) = Default::default();
         (
             Self {
                 membership,
@@ -141,7 +146,9 @@ impl Reconciler {
                 port,
                 queue: agenda,
                 initial_sync: first,
-                cluster,
+                inputs: Inputs::default(),
+                change_count: 0,
+                idle: BTreeSet::new(),
                 compiler: following,
                 queries: questions,
                 applied: force,
@@ -161,7 +168,8 @@ impl Reconciler {
     /// interrupts another.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut changes = self.membership.changes();
-        self.mark_everything();
+        self.change_count = self.membership.read(|replica| replica.change_count());
+        self.mark_installed();
         self.initial_sync = InitialSync::new(self.known_domains());
         let quarantine = self.quarantine.clone();
         let mut probes = tokio::time::interval(APPLIANCE_PROBE_INTERVAL);
@@ -171,15 +179,19 @@ impl Reconciler {
             tokio::select! {
                 () = stop.cancelled() => return,
                 change = changes.recv() => match change {
-                    Ok(Scope::Domain(domain)) => self.queue.mark(Job::Domain(domain), Instant::now()),
-                    Ok(Scope::System) | Err(broadcast::error::RecvError::Lagged(_)) => self.mark_everything(),
+                    Ok(Scope::Domain(_)) => self.mark_changed(),
+                    Ok(Scope::System) | Err(broadcast::error::RecvError::Lagged(_)) => {
+                        self.mark_changed();
+                        self.queue.mark(Job::Vtep, Instant::now());
+                        self.follow_inputs(self.views.inputs());
+                    }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
                 Some(question) = self.queries.recv() => self.handle_query(question),
                 () = sleep_until(next) => self.run_next_job().await,
                 () = self.datapath.events_pending() => {
                     if self.datapath.handle_events().await {
-                        self.mark_everything();
+                        self.mark_installed();
                     }
                 }
                 _ = probes.tick(), if self.datapath.has_appliances() => {
@@ -194,12 +206,39 @@ impl Reconciler {
         }
     }
 
-    fn mark_everything(&mut self) {
+    /// Queues the domains whose records have changed.
+    fn mark_changed(&mut self) {
+        let now = Instant::now();
+        self.membership.read(|replica| {
+            for scope in replica.changed_scopes(self.change_count) {
+                if let Scope::Domain(domain) = scope {
+                    self.queue.mark(Job::Domain(domain.clone()), now);
+                }
+            }
+            self.change_count = replica.change_count();
+        });
+    }
+
+    /// Queues all domains that have, or may have, state in the datapath.
+    fn mark_installed(&mut self) {
         let now = Instant::now();
         self.queue.mark(Job::Vtep, now);
         self.compiler.invalidate();
-        for domain in self.known_domains() {
-            self.queue.mark(Job::Domain(domain), now);
+        for domain in self.known_domains().difference(&self.idle) {
+            self.queue.mark(Job::Domain(domain.clone()), now);
+        }
+    }
+
+    /// Queues the domains that a change of the cluster-wide inputs concerns, and those that it may repair.
+    fn follow_inputs(&mut self, inputs: Inputs) {
+        if inputs == self.inputs {
+            return;
+        }
+        let mut concerned = self.compiler.change_inputs(&self.views, &self.inputs, &inputs);
+        concerned.extend(self.applied.borrow().failures.keys().cloned());
+        self.inputs = inputs;
+        for domain in concerned {
+            self.queue.mark(Job::Domain(domain), Instant::now());
         }
     }
 
@@ -232,7 +271,12 @@ impl Reconciler {
             Query::Functions(to) => drop(to.send(self.datapath.functions())),
             Query::LoadFunction(file, to) => {
                 let datapath = &mut self.datapath;
-                let loaded = datapath.load_function(&file.domain, &file.name, file.hook, &file.path, file.fail);
+                let reserved = match self.compiler.is_compiled(&file.domain) {
+                    true => datapath.reserve_domain(&file.domain).map_err(Into::into),
+                    false => Ok(()),
+                };
+                let loaded = reserved
+                    .and_then(|()| datapath.load_function(&file.domain, &file.name, file.hook, &file.path, file.fail));
                 drop(to.send(loaded));
             }
             Query::RemoveFunction(domain, name, to) => {
@@ -364,11 +408,7 @@ impl Reconciler {
             self.compiler.reset(domain);
             panicked.to_string()
         })?;
-        if wanted.cluster != self.cluster {
-            // VTEPs, node names and VNIs affect every domain.
-            self.cluster = wanted.cluster.clone();
-            self.mark_everything();
-        }
+        self.follow_inputs(wanted.inputs.clone());
         // With nothing installed, as after a reboot, the readable objects are applied once.
         if let Some(object) = wanted.undecodable.clone()
             && self.datapath.domains().contains(domain)
@@ -397,14 +437,14 @@ impl Reconciler {
     ) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
         let begun = Instant::now();
         let applied = match order {
-            Update::Remove => {
-                self.paths.set(domain, &BTreeMap::new());
-                self.directory.update(domain, order, |_| None);
-                LocalIds::update(&self.directory, &self.datapath, domain, order);
-                self.announcer.announce_changes(domain, order, &self.directory);
-                return self.datapath.remove(domain).await.map(|()| BTreeMap::new());
+            Update::Remove => return self.uninstall(domain).await,
+            Update::Replace(forwarding) | Update::Change(Change { forwarding, .. })
+                if forwarding.networks.is_empty() =>
+            {
+                return self.uninstall(domain).await;
             }
             Update::Replace(wanted) => {
+                self.idle.remove(domain);
                 self.paths.set(domain, &wanted.hosts);
                 self.datapath.apply(wanted).await?
             }
@@ -427,9 +467,23 @@ impl Reconciler {
         Ok(applied.ports)
     }
 
+    /// Removes a domain that is deleted, or in which this host has neither a port nor a gateway.
+    async fn uninstall(&mut self, domain: &DomainName) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
+        if !self.idle.contains(domain) {
+            self.paths.set(domain, &BTreeMap::new());
+            self.directory.update(domain, &Update::Remove, |_| None);
+            LocalIds::update(&self.directory, &self.datapath, domain, &Update::Remove);
+            self.announcer
+                .announce_changes(domain, &Update::Remove, &self.directory);
+            self.datapath.remove(domain).await?;
+            self.idle.insert(domain.clone());
+        }
+        Ok(BTreeMap::new())
+    }
+
     /// A deleted domain stays in the applied state while it has records, so that callers can wait for its deletion.
     fn forget_if_collected(&self, domain: &DomainName) {
-        if !self.views.domains().contains(domain) {
+        if !self.views.has_records(domain) {
             self.applied.send_modify(|applied| {
                 applied.domains.remove(domain);
             });
@@ -464,16 +518,20 @@ impl Reconciler {
 
     fn record_result(&mut self, job: &Job, error: Option<&String>) {
         self.initial_sync.record(job, error.is_none());
-        let (started, unapplied) = (self.initial_sync.all_attempted(), self.initial_sync.unapplied().clone());
+        let (started, unapplied) = (self.initial_sync.all_attempted(), self.initial_sync.unapplied());
         self.applied.send_modify(|applied| {
             match (job, error) {
                 (Job::Vtep, error) => applied.vtep_error = error.cloned(),
                 (Job::Cutover, error) => applied.cutover_error = error.cloned(),
                 (Job::Domain(domain), Some(error)) => drop(applied.failures.insert(domain.clone(), error.clone())),
-                (Job::Domain(domain), None) => drop(applied.failures.remove(domain)),
+                (Job::Domain(domain), None) => {
+                    drop((applied.failures.remove(domain), applied.unapplied.remove(domain)))
+                }
             }
             applied.started |= started;
-            applied.unapplied = unapplied;
+            if applied.unapplied.len() != unapplied.len() {
+                applied.unapplied.clone_from(unapplied);
+            }
         });
     }
 }

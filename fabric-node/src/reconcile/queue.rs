@@ -5,7 +5,7 @@
 //! A job that is marked several times within [`DEBOUNCE`] runs once. A failed job is retried with exponential backoff
 //! up to [`RETRY_MAX`]. Marking it again skips the backoff, because the change may have fixed the cause.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay::name::DomainName;
@@ -31,6 +31,8 @@ pub(crate) enum Job {
 #[derive(Debug, Default)]
 pub(crate) struct WorkQueue {
     due: BTreeMap<Job, Instant>,
+    /// The same entries, by time.
+    order: BTreeSet<(Instant, Job)>,
     failures: BTreeMap<Job, u32>,
 }
 
@@ -38,24 +40,28 @@ impl WorkQueue {
     /// Schedules a job because one of its inputs changed.
     pub(crate) fn mark(&mut self, job: Job, now: Instant) {
         let soon = now + DEBOUNCE;
-        let due = self.due.entry(job).or_insert(soon);
-        *due = soon.min(*due);
+        if let Some(later) = self.due.get(&job).copied().filter(|due| *due > soon) {
+            self.order.remove(&(later, job.clone()));
+            self.due.remove(&job);
+        }
+        self.schedule_at(job, soon);
     }
 
     /// Schedules a job for `when`, unless it is already scheduled.
     pub(crate) fn schedule_at(&mut self, job: Job, when: Instant) {
-        self.due.entry(job).or_insert(when);
+        let due = *self.due.entry(job.clone()).or_insert(when);
+        self.order.insert((due, job));
     }
 
     /// When the next job is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.due.values().min().copied()
+        self.order.first().map(|(due, _)| *due)
     }
 
     /// Removes and returns the most overdue job.
     pub(crate) fn take(&mut self, now: Instant) -> Option<Job> {
-        let (job, due) = self.due.iter().min_by_key(|(_, due)| **due)?;
-        let job = (*due <= now).then(|| job.clone())?;
+        self.next_due().filter(|due| *due <= now)?;
+        let (_, job) = self.order.pop_first()?;
         self.due.remove(&job);
         Some(job)
     }
@@ -70,7 +76,7 @@ impl WorkQueue {
         let failures = self.failures.entry(job.clone()).or_default();
         let delay = RETRY_MIN.saturating_mul(1 << (*failures).min(16)).min(RETRY_MAX);
         *failures = failures.saturating_add(1);
-        self.due.entry(job).or_insert(now + delay);
+        self.schedule_at(job, now + delay);
         delay
     }
 }

@@ -16,6 +16,7 @@ use overlay::name::DomainName;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
 
+use super::caches::{CatalogueCache, ClaimRules, ClusterCache};
 use super::incremental::{CompileScope, CompiledDomain, Inputs, Snapshot};
 use super::withdraw::{LocalFacts, OutdatedFact};
 use crate::api::backend::Author;
@@ -53,91 +54,8 @@ pub(crate) struct DomainSnapshot {
 pub(crate) struct ViewReader {
     pub(crate) membership: Membership,
     claim_cache: Arc<Mutex<ClaimCache>>,
-    cluster_cache: Arc<Mutex<Option<ClusterCache>>>,
+    cluster_cache: Arc<Mutex<ClusterCache>>,
     catalogue_cache: Arc<Mutex<CatalogueCache>>,
-}
-
-/// The cached catalogue of all objects. It is built on first use, so it stays empty on a node that accepts no writes.
-#[derive(Debug, Default)]
-struct CatalogueCache {
-    /// Version of the anchor list against which claims were verified.
-    anchors_version: u64,
-    /// Each domain's change counter at the last refresh.
-    revisions: BTreeMap<DomainName, u64>,
-    catalogue: Catalogue,
-}
-
-impl CatalogueCache {
-    /// Reads the records that changed since the last refresh.
-    fn refresh(&mut self, replica: &Replica, anchors: u64, verify: &dyn Fn(&Claim) -> Option<u64>) {
-        let there: BTreeMap<DomainName, u64> = replica
-            .scopes()
-            .filter_map(|scope| match scope {
-                Scope::System => None,
-                Scope::Domain(domain) => Some((domain.clone(), replica.changelog_position(scope))),
-            })
-            .collect();
-        if self.anchors_version != anchors || self.revisions.keys().any(|known| !there.contains_key(known)) {
-            *self = Self {
-                anchors_version: anchors,
-                ..Self::default()
-            };
-        }
-        for (domain, moment) in &there {
-            let known = self.revisions.get(domain);
-            if known == Some(moment) {
-                continue;
-            }
-            let touched = known.and_then(|known| replica.changed_since(&Scope::Domain(domain.clone()), *known));
-            if !touched.is_some_and(|touched| self.catalogue.update(replica, domain, &touched)) {
-                self.catalogue.read(replica, domain, verify);
-            }
-        }
-        self.revisions = there;
-    }
-}
-
-/// The cached cluster-wide state that all views share, and the inputs from which it was built.
-#[derive(Debug)]
-struct ClusterCache {
-    /// The replica's global change counter.
-    global_revision: u64,
-    /// Each scope's change counter.
-    revisions: BTreeMap<Scope, u64>,
-    names: BTreeMap<NodeId, Label>,
-    /// Version of the anchor list against which claims were verified.
-    anchors_version: u64,
-    cluster: Arc<Cluster>,
-}
-
-impl ClusterCache {
-    /// Advances the counters past changes that do not affect the cache. Returns false if it must be rebuilt.
-    fn revalidate(&mut self, replica: &Replica) -> bool {
-        if self.global_revision == replica.change_count() {
-            return true;
-        }
-        let mut newer = Vec::new();
-        for scope in replica.scopes() {
-            let (moment, known) = (
-                replica.changelog_position(scope),
-                self.revisions.get(scope).copied().unwrap_or_default(),
-            );
-            if moment == known {
-                continue;
-            }
-            let shared = [Kind::Network, Kind::Gateway].map(Kind::as_str);
-            let same = replica
-                .changed_since(scope, known)
-                .is_some_and(|keys| *scope != Scope::System && keys.iter().all(|key| !shared.contains(&&*key.kind)));
-            if !same {
-                return false;
-            }
-            newer.push((scope.clone(), moment));
-        }
-        self.revisions.extend(newer);
-        self.global_revision = replica.change_count();
-        true
-    }
 }
 
 impl ViewReader {
@@ -161,7 +79,7 @@ impl ViewReader {
         let (shared, objects, facts, root) = self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             (
-                self.cached_cluster(replica, names, cluster.anchors.version, &verify),
+                self.read_inputs(replica, names, &cluster.anchors, &verify).cluster,
                 Vec::from_iter(replica.intents(&scope).map(|(_, it)| it.clone())),
                 Vec::from_iter(replica.facts(&scope).cloned()),
                 replica.root(&scope),
@@ -203,10 +121,7 @@ impl ViewReader {
         );
         self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            let ground = Inputs {
-                cluster: self.cached_cluster(replica, names, cluster.anchors.version, &verify),
-                anchors_version: cluster.anchors.version,
-            };
+            let ground = self.read_inputs(replica, names, &cluster.anchors, &verify);
             let records = (replica, &scope);
             let followed = followed.filter(|entry| entry.inputs == ground);
             let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.revision));
@@ -236,10 +151,14 @@ impl ViewReader {
 
     /// The current cluster-wide state that all views share.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        self.inputs().cluster
+    }
+
+    pub(super) fn inputs(&self) -> Inputs {
         let (names, cluster) = (self.node_names(), self.membership.cluster());
         self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            self.cached_cluster(replica, names, cluster.anchors.version, &verify)
+            self.read_inputs(replica, names, &cluster.anchors, &verify)
         })
     }
 
@@ -252,35 +171,25 @@ impl ViewReader {
         })
     }
 
-    /// Returns the cached cluster-wide state. Building it reads the networks of all domains, so it is rebuilt only when
-    /// a network, a gateway, a node name, a system record or the anchor list has changed.
-    fn cached_cluster(
+    fn read_inputs(
         &self,
         replica: &Replica,
         names: BTreeMap<NodeId, Label>,
-        anchors: u64,
+        anchors: &Anchors,
         verify: &dyn Fn(&Claim) -> Option<u64>,
-    ) -> Arc<Cluster> {
-        let mut shared = self.cluster_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = &mut *shared
-            && known.names == names
-            && known.anchors_version == anchors
-            && known.revalidate(replica)
-        {
-            return known.cluster.clone();
+    ) -> Inputs {
+        let claim_rules = ClaimRules::new(anchors, replica);
+        let mut cache = self.cluster_cache.lock().unwrap_or_else(PoisonError::into_inner);
+        Inputs {
+            cluster: cache.refresh(replica, names, claim_rules, verify),
+            claim_rules,
         }
-        let cluster = Arc::new(Cluster::from_replica(replica, names.clone(), verify));
-        let moments = replica
-            .scopes()
-            .map(|scope| (scope.clone(), replica.changelog_position(scope)));
-        *shared = Some(ClusterCache {
-            global_revision: replica.change_count(),
-            revisions: moments.collect(),
-            names,
-            anchors_version: anchors,
-            cluster: cluster.clone(),
-        });
-        cluster
+    }
+
+    /// Whether there is a record of the domain, even a deleted one.
+    pub(crate) fn has_records(&self, domain: &DomainName) -> bool {
+        self.membership
+            .read(|replica| replica.has_scope(&Scope::Domain(domain.clone())))
     }
 
     /// Every domain of which there is a record, deleted ones included.
@@ -310,7 +219,7 @@ impl ViewReader {
         let mut guard = self.catalogue_cache.lock().unwrap_or_else(PoisonError::into_inner);
         self.membership.read(|replica| {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            guard.refresh(replica, cluster.anchors.version, &verify);
+            guard.refresh(replica, ClaimRules::new(&cluster.anchors, replica), &verify);
         });
         guard.catalogue.exclusive_sources = cluster_version < overlay::view::workload::SINCE;
         guard.catalogue.small_policies = cluster_version < 7;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Fact, Key};
-use membership::replica::Replica;
+use membership::replica::{Replica, hosted};
 use membership::service::FactWrite;
 use overlay::fact::{Attachment, Content, Detachment, FactKind};
 use overlay::name::EndpointName;
@@ -86,7 +86,23 @@ impl LocalFacts<'_> {
                 },
             })
         });
-        outdated.collect()
+        outdated.chain(self.overridden_objects()).collect()
+    }
+
+    /// The withdrawals of this host's objects that another write has changed or deleted.
+    fn overridden_objects(&self) -> impl Iterator<Item = OutdatedFact> {
+        let is_overridden = |key: Key| self.replica.is_overridden(self.scope, &key);
+        let facts = self.replica.facts_from(self.scope, self.here);
+        facts
+            .filter(move |fact| hosted::object_key(&fact.key).is_some_and(is_overridden))
+            .map(|fact| OutdatedFact {
+                version: (fact.epoch, fact.seq),
+                deleted: false,
+                write: FactWrite {
+                    key: fact.key.clone(),
+                    body: None,
+                },
+            })
     }
 
     /// Whether the fact is still outdated, that is, its deleted endpoint has not been recreated.

@@ -12,6 +12,7 @@ use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::function::Digest;
 use overlay::view::edge::PortBlock;
+use tokio::time::Instant;
 
 use super::server;
 use super::wire::{self, Request, Response, WireError};
@@ -20,6 +21,9 @@ use crate::context::Context;
 
 /// The part of the timeout that is reserved for the round trip.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
+
+/// Keeps a list of marks within the size limit of a call.
+const VERSIONS_PER_CALL: usize = 2048;
 
 /// Calls one host, which may be this one.
 #[derive(Debug, Clone, Copy)]
@@ -59,11 +63,29 @@ impl<'a> Client<'a> {
 
     /// Whether the host applies the writes that `marks` identify before the timeout.
     pub(super) async fn await_applied(self, marks: &[Mark]) -> Result<bool, RpcError> {
-        let request = Request::AwaitProgrammed {
-            marks: marks.to_vec(),
-            millis: u32::try_from(self.timeout.saturating_sub(ROUND_TRIP).as_millis()).unwrap_or(u32::MAX),
-        };
-        Ok(self.call(request).await? == Response::Programmed)
+        let deadline = Instant::now() + self.timeout;
+        let mut rest = marks;
+        loop {
+            let mut versions = 0;
+            let fitting = rest.iter().take_while(|mark| {
+                let before = versions;
+                versions += match mark {
+                    Mark::Intents { versions, .. } => versions.len().max(1),
+                    Mark::Facts { .. } => 1,
+                };
+                before < VERSIONS_PER_CALL
+            });
+            let (first, timeout) = (fitting.count(), deadline.saturating_duration_since(Instant::now()));
+            let request = Request::AwaitProgrammed {
+                marks: rest[..first].to_vec(),
+                millis: u32::try_from(timeout.saturating_sub(ROUND_TRIP).as_millis()).unwrap_or(u32::MAX),
+            };
+            let is_applied = Self { timeout, ..self }.call(request).await? == Response::Programmed;
+            rest = &rest[first..];
+            if !is_applied || rest.is_empty() {
+                return Ok(is_applied);
+            }
+        }
     }
 
     /// The page of conntrack entries that follows `after`.

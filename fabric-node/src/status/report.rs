@@ -74,6 +74,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .chain(unknown.alarm())
             .chain(quarantined::alarms(sources))
             .chain(sources.discovery.borrow().clone())
+            .chain(sources.store.alarm())
             .collect(),
         counters: membership
             .counters()

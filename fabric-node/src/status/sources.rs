@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::api::server::refusals::Refusals;
 use crate::api::types::Alarm;
 use crate::config::resolve::Addresses;
+use crate::etcd_store::EtcdStore;
 use crate::reconcile::Handle;
 use crate::reconcile::paths::Paths;
 use crate::reconcile::quarantine::Quarantine;
@@ -25,7 +26,8 @@ pub(crate) struct StatusSources {
     pub(crate) tunnel_port: u16,
     /// Clients that the TLS API refused.
     pub(crate) refusals: Arc<Refusals>,
-    /// Problems with etcd.
+    pub(crate) store: EtcdStore,
+    /// Problems with discovery through etcd.
     pub(crate) discovery: watch::Receiver<Vec<Alarm>>,
     pub(crate) quarantine: Quarantine,
     pub(crate) started: Instant,

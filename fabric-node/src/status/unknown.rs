@@ -7,7 +7,7 @@ use membership::collect::SEEN_KIND;
 use membership::id::Scope;
 use membership::node::{CLUSTER_KIND, NODE_KIND};
 use membership::record::{Body, Key};
-use membership::replica::Replica;
+use membership::replica::{Replica, hosted};
 use overlay::fact::FactKind;
 use overlay::object::body::BodyError;
 use overlay::object::{Kind, Spec};
@@ -90,7 +90,7 @@ impl UnknownRecords {
 fn is_known_fact(scope: &Scope, key: &Key) -> bool {
     let of_membership: &[&str] = match scope {
         Scope::System => &[CLUSTER_KIND, NODE_KIND, SEEN_KIND],
-        Scope::Domain(_) => &[SEEN_KIND],
+        Scope::Domain(_) => &[SEEN_KIND, hosted::KIND],
     };
     of_membership.contains(&&*key.kind) || FactKind::of(key).is_some_and(|kind| kind.belongs_in(scope))
 }

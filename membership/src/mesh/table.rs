@@ -15,7 +15,7 @@ use crate::id::NodeId;
 
 /// Limits of a peer's send queue for records. Repair delivers any that are dropped.
 const RECORD_QUEUE_BOUNDS: Bounds = Bounds {
-    items: 1_024,
+    items: 16_384,
     bytes: 4 * 1024 * 1024,
 };
 /// Limits of a peer's send queue for gossip. It is short, because old messages are worthless.

@@ -23,6 +23,7 @@ pub(crate) mod changelog;
 pub(crate) mod facts;
 pub mod gc;
 pub mod history;
+pub mod hosted;
 pub(crate) mod root;
 pub(crate) mod siblings;
 mod tombstones;
@@ -134,12 +135,19 @@ pub struct Replica {
     removed: BTreeMap<NodeId, u64>,
     /// The total number of changes applied to this replica.
     change_count: u64,
+    /// Each scope under the value that `change_count` had after its latest change.
+    by_last_change: BTreeMap<u64, Scope>,
 }
 
 #[derive(Debug, Default)]
 struct ScopeState {
     facts: BTreeMap<NodeId, OriginFacts>,
+    /// The shared objects.
     intents: BTreeMap<Key, Siblings>,
+    /// The objects that `facts` carry.
+    hosted: BTreeMap<Key, Siblings>,
+    /// The scope's key in `Replica::by_last_change`.
+    last_change: u64,
     /// For each node, its highest write counter that any merged version has as its ID or in its causal context.
     seen: VersionVector,
     /// For each node, the write counter up to which all members have confirmed its writes. A write up to that counter
@@ -160,13 +168,34 @@ impl Replica {
 
     /// The objects in `scope`, each with its current versions. Includes deleted objects, whose visible body is `None`.
     pub fn intents(&self, scope: &Scope) -> impl Iterator<Item = (&Key, &Siblings)> {
+        let state = self.scopes.get(scope).into_iter();
+        state.flat_map(|state| state.objects_from(&Key::new("", "")))
+    }
+
+    /// Like [`Self::intents`], without the [`hosted`] objects.
+    pub fn shared_intents(&self, scope: &Scope) -> impl Iterator<Item = (&Key, &Siblings)> {
         self.scopes.get(scope).into_iter().flat_map(|state| &state.intents)
     }
 
     /// The current versions of one object. There are several if it was written concurrently.
     #[must_use]
     pub fn intent(&self, scope: &Scope, key: &Key) -> Option<&Siblings> {
+        match (self.shared_intent(scope, key), self.hosted(scope, key)) {
+            (Some(shared), Some(hosted)) => Some(hosted::later(shared, hosted)),
+            (shared, hosted) => shared.or(hosted),
+        }
+    }
+
+    /// Like [`Self::intent`], without the [`hosted`] objects.
+    #[must_use]
+    pub fn shared_intent(&self, scope: &Scope, key: &Key) -> Option<&Siblings> {
         self.scopes.get(scope)?.intents.get(key)
+    }
+
+    /// Whether `scope` has ever had a record.
+    #[must_use]
+    pub fn has_scope(&self, scope: &Scope) -> bool {
+        self.scopes.contains_key(scope)
     }
 
     /// All nodes' facts in `scope`, ordered by publishing node and then by key. Excludes withdrawn facts.
@@ -214,7 +243,7 @@ impl Replica {
     /// The objects of one kind, such as `Endpoint`, including deleted ones.
     pub fn intents_of(&self, scope: &Scope, kind: &str) -> impl Iterator<Item = (&Key, &Siblings)> {
         let state = self.scopes.get(scope);
-        let from = state.map(|state| state.intents.range(Key::new(kind, "")..));
+        let from = state.map(|state| state.objects_from(&Key::new(kind, "")));
         from.into_iter()
             .flatten()
             .take_while(move |(key, _)| &*key.kind == kind)
@@ -231,6 +260,11 @@ impl Replica {
     #[must_use]
     pub fn change_count(&self) -> u64 {
         self.change_count
+    }
+
+    /// The scopes that have changed since [`Self::change_count`] returned `since`.
+    pub fn changed_scopes(&self, since: u64) -> impl Iterator<Item = &Scope> {
+        self.by_last_change.range(since + 1..).map(|(_, scope)| scope)
     }
 
     /// The keys of the objects and facts that changed since [`Self::changelog_position`] returned `since`. `None` if
@@ -287,8 +321,11 @@ impl Replica {
     #[must_use]
     pub fn has_version(&self, scope: &Scope, key: &Key, dot: Dot) -> bool {
         let seen = |version: &Intent| version.dot == dot || version.context.contains(dot);
-        self.floor(scope).is_some_and(|floor| floor.contains(dot))
-            || self.intent(scope, key).is_some_and(|siblings| siblings.all().any(seen))
+        let stored = self
+            .shared_intent(scope, key)
+            .into_iter()
+            .chain(self.hosted(scope, key));
+        self.floor(scope).is_some_and(|floor| floor.contains(dot)) || stored.flat_map(Siblings::all).any(seen)
     }
 
     /// For each node, its highest write counter that the merged object versions mention. No earlier write is missing
@@ -407,7 +444,7 @@ impl Replica {
         };
         let mut crowded = BTreeSet::new();
         for (key, versions) in by_key {
-            let joined = siblings::join(self.intent(batch.scope(), key), versions.into_iter());
+            let joined = siblings::join(self.shared_intent(batch.scope(), key), versions.into_iter());
             crowded.extend(joined.crowded);
             change.put.extend(joined.add);
             change
@@ -432,22 +469,31 @@ impl Replica {
 
     fn apply_facts(&mut self, change: &FactChange) {
         let Head { scope, origin, .. } = change.head.value();
-        self.change_count += 1;
+        self.count_change(scope);
         let state = self.scopes.entry(scope.clone()).or_default();
         let held = state.facts.remove(origin);
         state
             .sums
             .replace_head(held.as_ref().map(|held| held.head.digest()), change.head.digest());
-        let put = change.put.iter().map(|fact| &fact.value().key);
-        state.changelog.record(put.chain(&change.removed));
+        let keys = change.put.iter().map(|fact| &fact.value().key).chain(&change.removed);
+        state.changelog.record(keys.clone());
         let before = held.as_ref().map(|held| (held.current.len(), held.bytes()));
         let after = OriginFacts::apply(held, change);
         self.usages.replace_facts(*origin, before, &after);
         state.facts.insert(*origin, after);
+        state.update_hosted(*origin, keys);
+    }
+
+    fn count_change(&mut self, scope: &Scope) {
+        self.change_count += 1;
+        let state = self.scopes.entry(scope.clone()).or_default();
+        let previous = std::mem::replace(&mut state.last_change, self.change_count);
+        self.by_last_change.remove(&previous);
+        self.by_last_change.insert(self.change_count, scope.clone());
     }
 
     fn apply_intents(&mut self, change: &IntentChange) {
-        self.change_count += 1;
+        self.count_change(&change.scope);
         let state = self.scopes.entry(change.scope.clone()).or_default();
         let mut by_key: BTreeMap<&Key, Vec<&Signed<Intent>>> = BTreeMap::new();
         for version in &change.put {

@@ -182,12 +182,13 @@ impl Replica {
         self.usages.forget_facts(node, &held);
         state.sums.replace_head(Some(held.head.digest()), Default::default());
         state.changelog.record(held.current.keys());
-        self.change_count += 1;
+        state.update_hosted(node, held.current.keys());
+        self.count_change(scope);
         true
     }
 
     fn invalidated_in(&self, scope: &Scope) -> Vec<Signed<Intent>> {
-        let held = self.intents(scope).flat_map(|(_, siblings)| siblings.versions());
+        let held = self.shared_intents(scope).flat_map(|(_, siblings)| siblings.versions());
         held.filter(|version| self.is_invalidated(version.value().dot))
             .cloned()
             .collect()

@@ -60,7 +60,7 @@ impl Replica {
         if self.tombstones(scope) == 0 {
             return survey;
         }
-        for (_, siblings) in self.intents(scope) {
+        for (_, siblings) in self.shared_intents(scope) {
             let alive = siblings.all().any(|version| version.body.is_some());
             for version in siblings.versions().filter(|version| version.value().body.is_none()) {
                 let Intent { dot, context, .. } = version.value();
@@ -91,7 +91,7 @@ impl Replica {
         if asked.is_empty() {
             return sums;
         }
-        for version in self.intents(scope).flat_map(|(_, siblings)| siblings.versions()) {
+        for version in self.shared_intents(scope).flat_map(|(_, siblings)| siblings.versions()) {
             let Dot { writer, counter } = version.value().dot;
             for (&at, floor) in asked.range((writer, counter)..=(writer, u64::MAX)) {
                 if !is_covered(version.value(), floor) {
@@ -144,7 +144,7 @@ impl Replica {
     /// The change that removes every object version for which `goes` returns true. `None` if there are none.
     pub(crate) fn plan_removal(&self, scope: &Scope, goes: impl Fn(&Signed<Intent>) -> bool) -> Option<IntentChange> {
         let versions = self
-            .intents(scope)
+            .shared_intents(scope)
             .flat_map(|(key, siblings)| siblings.versions().map(move |version| (key, version)));
         let removed: Vec<_> = versions
             .filter(|(_, version)| goes(version))

@@ -218,7 +218,7 @@ fn health(state: &State, now: Instant) -> Option<Alarm> {
     })
 }
 
-/// Raises an alarm if this node cannot reach a quorum of the anchors.
+/// Raises an alarm if this node cannot reach a quorum of the anchors, or else if an anchor is dead.
 fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
     if state.is_removed() {
         return None;
@@ -234,7 +234,7 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
         .filter(|node| !is_here(*node))
         .collect();
     let all = config.anchors().len();
-    (all - lost.len() < config.majority()).then(|| {
+    let Some(spare) = (all - lost.len()).checked_sub(config.majority()) else {
         let named: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let words = format!(
             "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is \
@@ -242,7 +242,18 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
             lost.len(),
             named.join(", ")
         );
-        alarm("anchors-unreachable", words)
+        return Some(alarm("anchors-unreachable", words));
+    };
+    let dead = lost.iter().filter(|node| roster.liveness(**node) == Liveness::Dead);
+    let dead = Vec::from_iter(dead.filter_map(|node| Some(roster.record(*node)?.name.as_str())));
+    (!dead.is_empty()).then(|| {
+        let words = format!(
+            "{} of {all} anchors are dead ({}), and the quorum tolerates {spare} more: start them, or run `fabricctl \
+             node remove` for those that are gone for good",
+            dead.len(),
+            dead.join(", ")
+        );
+        alarm("anchor-down", words)
     })
 }
 

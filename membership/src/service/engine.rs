@@ -13,7 +13,6 @@ use super::ca::renewal;
 use super::cluster::{reconfigure, removal};
 use super::records::{clocks, releasing, writing};
 use super::shared::state::{Command, State};
-use crate::counter::Counter;
 use crate::id::Scope;
 use crate::liveness::LivenessTracker;
 use crate::liveness::gossip::Gossip;
@@ -85,9 +84,6 @@ impl Engine {
     }
 
     async fn tick(&mut self) {
-        if self.state.health().tick(wallclock::monotonic()) {
-            self.state.counters.add(Counter::TicksLate);
-        }
         self.handle(Event::Tick).await;
         self.report_divergence();
         self.update_liveness();
@@ -108,6 +104,11 @@ impl Engine {
     async fn command(&mut self, command: Command) {
         match command {
             Command::Local(batches, done) => self.merge_local(batches, done).await,
+            Command::Stored(scope, versions, done) => {
+                self.handle(Event::Stored(scope, versions)).await;
+                // The caller may have stopped waiting.
+                let _gone = done.send(());
+            }
             Command::RefreshMembers => self.refresh_members().await,
         }
     }
@@ -248,7 +249,7 @@ impl Engine {
     fn update_liveness(&self) {
         let now = wallclock::monotonic();
         let (liveness, certain) = (self.watch.all(now), self.state.may_act_on_liveness());
-        if self.state.roster().set_liveness(liveness, certain) {
+        if self.state.roster().set_liveness(liveness, certain, now) {
             self.state.members_changed();
         }
     }

@@ -3,8 +3,11 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use quinn::Connection;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::ca::enrollment::EnrollmentService;
 use super::rpc;
@@ -29,11 +32,19 @@ impl HandlerSlot {
         Some((state.upgrade()?, mesh.upgrade()?))
     }
 
+    /// The handlers run on the current runtime, not on the mesh's thread.
     pub(super) fn handlers(&self) -> Handlers {
-        let (answers, joins) = (self.clone(), self.clone());
+        let (answers, joins) = ((self.clone(), Handle::current()), (self.clone(), Handle::current()));
         Handlers {
-            answer: Arc::new(move |class, from, request| answers.answer(class, from, request)),
-            join: Arc::new(move |connection| joins.join(connection)),
+            answer: Arc::new(move |class, from, request| {
+                let (slot, runtime) = answers.clone();
+                let task = runtime.spawn(async move { slot.answer(class, from, request).await });
+                Box::pin(AbortOnDropHandle::new(task).unwrap_or_else(|error| Err(error.to_string())))
+            }),
+            join: Arc::new(move |connection| {
+                let (slot, runtime) = &joins;
+                Box::pin(AbortOnDropHandle::new(runtime.spawn(slot.join(connection))).unwrap_or_else(drop))
+            }),
         }
     }
 

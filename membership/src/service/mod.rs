@@ -8,6 +8,7 @@ pub(crate) mod ca;
 pub(crate) mod cluster;
 mod engine;
 mod handlers;
+mod network_runtime;
 mod offline;
 pub(crate) mod records;
 mod restore;
@@ -18,7 +19,7 @@ mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -40,10 +41,11 @@ pub use self::cluster::reconfigure::ConfigChangeError;
 pub use self::cluster::removal::InvalidatedWrite;
 pub use self::cluster::upgrade::{Upgrade, UpgradeNode};
 pub use self::offline::{DataDirLock, delete_node, lock_data_dir, node_of};
+use self::records::claiming::{self, Wanted};
 pub use self::records::history::HistoryError;
 pub use self::records::replicas::ReplicaPeers;
+use self::records::writing;
 pub use self::records::writing::ExpectedVersions;
-use self::records::{claiming, writing};
 pub use self::restore::Restored;
 #[cfg(test)]
 pub(crate) use self::setup::init as set_up;
@@ -294,7 +296,28 @@ impl Membership {
     /// Claims an exclusive key for this node. If it already holds the key, returns the existing claim, with more
     /// acknowledgements if the claim would not survive an anchor's removal.
     pub async fn claim(&self, scope: Scope, key: &str) -> Result<Claim, ClaimError> {
-        claiming::claim(&self.0.state, &self.0.mesh, scope, key).await
+        self.take_over(scope, key, &BTreeSet::new()).await
+    }
+
+    /// Like [`Self::claim`], but also succeeds if one of the nodes in `from` holds the key. That node's proof still
+    /// verifies, so readers must prefer the newer claim. Works only in domains, and from cluster version 7 on.
+    pub async fn take_over(&self, scope: Scope, key: &str, from: &BTreeSet<NodeId>) -> Result<Claim, ClaimError> {
+        claiming::claim(
+            &self.0.state,
+            &self.0.mesh,
+            Wanted {
+                scope: &scope,
+                key,
+                from,
+            },
+        )
+        .await
+    }
+
+    /// The members that have been dead for 20 s or more. Empty unless [`Self::may_act_on_liveness`].
+    #[must_use]
+    pub fn absent_members(&self) -> BTreeSet<NodeId> {
+        self.0.state.roster().absent(crate::wallclock::monotonic())
     }
 
     /// Whether removing an anchor could invalidate this claim, and reachable anchors could add the acknowledgements to

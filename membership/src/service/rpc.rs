@@ -1,5 +1,6 @@
 //! The RPCs that membership answers itself, and their encoding.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,6 +92,15 @@ pub(crate) enum Request {
     /// From an anchor to a node that it is removing: suspends (`true`) or resumes object writes. The reply is the
     /// node's highest write counter.
     Rest(bool),
+    /// Like `Claim`, but the anchor takes the key from its holder if that is in `from`. Since wire version 7.
+    TakeOver {
+        /// The key's scope, which must be a domain.
+        scope: Scope,
+        /// The key.
+        key: String,
+        /// The nodes that may lose it.
+        from: BTreeSet<NodeId>,
+    },
 }
 
 /// An anchor's reply to [`Request::Claim`].
@@ -130,7 +140,12 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
     let bytes = request.len();
     let request: Request = postcard::from_bytes(&request).map_err(|_| "the request cannot be read".to_owned())?;
     match request {
-        Request::Claim { scope, key } => encode_reply(&claim(&state, from, scope, key).await?),
+        Request::Claim { scope, key } => encode_reply(&claim(&state, from, scope, key, BTreeSet::new()).await?),
+        Request::TakeOver {
+            scope,
+            key,
+            from: former,
+        } => encode_reply(&claim(&state, from, scope, key, former).await?),
         Request::Release { scope, key } => encode_reply(&release(&state, from, scope, key).await?),
         Request::Decree(request) => encode_reply(&reconfigure::answer(&state, from, request).await?),
         Request::Admit { node, name } => encode_reply(&enrollment::acknowledge(&state, from, node, name).await?),
@@ -187,7 +202,16 @@ pub(super) fn check_anchor(state: &State, node: NodeId) -> Result<(), String> {
 }
 
 /// Handles a claim as an anchor. A grant is synced to disk before this returns.
-pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key: String) -> Result<Claimed, String> {
+pub(super) async fn claim(
+    state: &Arc<State>,
+    holder: NodeId,
+    scope: Scope,
+    key: String,
+    from: BTreeSet<NodeId>,
+) -> Result<Claimed, String> {
+    if scope == Scope::System && !from.is_empty() {
+        return Err("only the keys of a domain can be taken over".to_owned());
+    }
     if key.is_empty() || key.len() > KEY_MAX {
         return Err(format!("a key has 1 to {KEY_MAX} bytes"));
     }
@@ -200,7 +224,7 @@ pub(super) async fn claim(state: &Arc<State>, holder: NodeId, scope: Scope, key:
         let Some(list) = handover::granting_list(&deciding) else {
             return Ok(None);
         };
-        Ok(Some((list, store.grant(&within, &of, holder)?)))
+        Ok(Some((list, store.take_over(&within, &of, holder, &from)?)))
     };
     let granted = state.disk.run(granted).await.map_err(|error| error.to_string())?;
     match granted.ok_or_else(|| HANDOVER_PENDING.to_owned())? {

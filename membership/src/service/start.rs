@@ -12,6 +12,7 @@ use super::ca::{authority, renewal};
 use super::cluster::{handover, maintenance, own_record, reconfigure};
 use super::engine::Engine;
 use super::handlers::HandlerSlot;
+use super::network_runtime::NetworkRuntime;
 use super::records::{clocks, writing};
 use super::shared::disk::Disk;
 use super::shared::roster::Roster;
@@ -69,6 +70,7 @@ impl From<MeshError> for StartError {
 
 /// Starts the peer in `config.data`.
 pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Membership, StartError> {
+    let network = NetworkRuntime::start().map_err(|error| StartError::Other(error.to_string()))?;
     let data_dir = DataDir::at(&config.data);
     let files = data_dir
         .node()?
@@ -109,7 +111,12 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
         wire: config.wire,
         agreed: chain.current().wire(),
     };
-    let mesh = match Mesh::start(settings, slot.handlers(), events_tx) {
+    let handlers = slot.handlers();
+    let mesh = {
+        let _context = network.enter();
+        Mesh::start(settings, handlers, events_tx)
+    };
+    let mesh = match mesh {
         Ok(mesh) => mesh,
         Err(error) => {
             // Release the store lock so that the caller can retry.
@@ -150,7 +157,11 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
         events: known,
     }));
     slot.fill(&state, &mesh);
-    let gossip = start_gossip(&state, &mesh, data_dir);
+    let gossip = {
+        let _context = network.enter();
+        start_gossip(&state, &mesh, data_dir)
+    };
+    tokio::spawn(network.run(state.clone()));
     let engine = Engine::new(state.clone(), mesh.clone(), gossip.clone()).await;
     let engine = tokio::spawn(engine.run(events, commands));
     tokio::spawn(writing::run(state.clone(), write_rx));

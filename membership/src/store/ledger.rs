@@ -41,26 +41,41 @@ fn format_holders(holders: &BTreeSet<NodeId>) -> String {
 impl Store {
     /// Decides a claim request: the first requester gets the key. A grant is durable when this returns.
     pub fn grant(&self, scope: &Scope, key: &str, holder: NodeId) -> Result<GrantOutcome, StoreError> {
+        self.take_over(scope, key, holder, &BTreeSet::new())
+    }
+
+    /// Like [`Self::grant`], but takes the key from its holder if that is in `from`.
+    pub fn take_over(
+        &self,
+        scope: &Scope,
+        key: &str,
+        holder: NodeId,
+        from: &BTreeSet<NodeId>,
+    ) -> Result<GrantOutcome, StoreError> {
         let write = self.begin(Durable::Before)?;
-        let granted = {
-            let mut table = write.open_table(rows::CLAIMS)?;
-            let row = (rows::scope(scope), key);
-            let held = table.get(row)?.map(|held| parse_holders(held.value())).transpose()?;
-            match claim::grant(&held.unwrap_or_default(), holder) {
-                GrantOutcome::First if self.claim_count(holder, &table)? >= HELD_MAX => GrantOutcome::TooMany,
-                GrantOutcome::First => {
-                    table.insert(row, holder.as_str())?;
-                    GrantOutcome::First
-                }
-                other => other,
-            }
+        let mut table = write.open_table(rows::CLAIMS)?;
+        let row = (rows::scope(scope), key);
+        let held = table.get(row)?.map(|held| parse_holders(held.value())).transpose()?;
+        let held = held.unwrap_or_default();
+        let granted = match claim::grant(&(&held - from), holder) {
+            GrantOutcome::First if self.claim_count(holder, &table)? >= HELD_MAX => GrantOutcome::TooMany,
+            GrantOutcome::Again if held.len() > 1 => GrantOutcome::First,
+            other => other,
         };
-        if granted == GrantOutcome::First {
-            write.commit()?;
-            self.update_claim_counts(|held| *held.entry(holder).or_default() += 1);
-        } else {
+        if granted != GrantOutcome::First {
+            drop(table);
             write.abort()?;
+            return Ok(granted);
         }
+        table.insert(row, holder.as_str())?;
+        drop(table);
+        write.commit()?;
+        self.update_claim_counts(|counts| {
+            for former in held {
+                counts.entry(former).and_modify(|keys| *keys = keys.saturating_sub(1));
+            }
+            *counts.entry(holder).or_default() += 1;
+        });
         Ok(granted)
     }
 
@@ -277,6 +292,18 @@ mod tests {
         assert_eq!(store.grant(&red, "2", c).unwrap(), GrantOutcome::Again);
         store.release(&red, "1", b).unwrap();
         assert_eq!(store.grant(&red, "1", c).unwrap(), GrantOutcome::First);
+    }
+
+    #[test]
+    fn key_is_taken_over_only_from_the_named_holder() {
+        let [a, b, c] = [1, 2, 3].map(|number| Host::new(number).id());
+        let mut disk = CrashDisk::default();
+        let (store, red, from_a) = (disk.open(), domain("red"), BTreeSet::from([a]));
+        store.grant(&red, "1", a).unwrap();
+        assert_eq!(store.take_over(&red, "1", b, &from_a).unwrap(), GrantOutcome::First);
+        assert_eq!(store.take_over(&red, "1", c, &from_a).unwrap(), GrantOutcome::Held(b));
+        store.release(&red, "1", a).unwrap();
+        assert_eq!(store.grant(&red, "1", a).unwrap(), GrantOutcome::Held(b));
     }
 
     #[test]

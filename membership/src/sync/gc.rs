@@ -370,15 +370,15 @@ impl Replicator {
     /// Whether this node serves the scope's objects. A restored disk may hold deleted objects, so it serves them only
     /// if there is no up-to-date member to resynchronise from.
     pub(super) fn serves_objects(&self, scope: &Scope) -> bool {
-        let members = gc::members(&self.replica);
-        !self.restored_scopes.contains(scope) || gc::resync_sources(&self.replica, scope, self.me, &members).is_empty()
+        !self.restored_scopes.contains(scope)
+            || gc::resync_sources(&self.replica, scope, self.me, &gc::members(&self.replica)).is_empty()
     }
 
     /// Drops the versions that the peer has confirmed but does not store. Returns whether there were any.
     fn drop_stale_versions(&mut self, scope: &Scope, theirs: &Replica, seen: Option<&Seen>) -> bool {
         let vouched = seen.map(Seen::seen).unwrap_or_default();
         let there = |version: &Signed<Intent>| {
-            let held = theirs.intent(scope, &version.value().key);
+            let held = theirs.shared_intent(scope, &version.value().key);
             held.is_some_and(|held| held.versions().any(|other| other.digest() == version.digest()))
         };
         let dead = self.replica.plan_removal(scope, |version| {

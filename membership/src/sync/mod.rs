@@ -21,14 +21,14 @@ use rand::RngCore;
 use self::bootstrap::ParallelPull;
 use self::gc::{Divergence, Shadow};
 use self::negotiation::WireNegotiation;
-use self::quota::{ResponseLimiter, WriteLimiter};
+use self::quota::{Delivery, ResponseLimiter, WriteLimiter};
 use self::recovery::LostFacts;
 use self::repair::Peer;
 use crate::consensus::config_change::Removal;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch};
 use crate::record::keyring::{Certify, certified_key};
-use crate::record::signed::Signed;
+use crate::record::signed::{Raw, Signed};
 use crate::record::{Body, Digest, Intent};
 use crate::replica::{Change, Removed, Replaced, Replica};
 use crate::wire::{self, Message};
@@ -57,6 +57,8 @@ pub enum Event {
     Frame(NodeId, Bytes),
     /// A local batch was synced to disk.
     LocalBatch(Batch),
+    /// An external store holds these object versions.
+    Stored(Scope, Vec<Raw>),
     /// The periodic timer fired.
     Tick,
 }
@@ -174,6 +176,8 @@ pub struct Replicator {
     full_set_wanted: BTreeSet<(Scope, NodeId)>,
     /// Whether a complete comparison with a peer has finished since startup.
     initial_sync_done: bool,
+    /// The replica's root of roots, with the change count at which it was computed.
+    root_cache: Option<(u64, Digest)>,
     next_repair: Duration,
     next_scan: Duration,
     /// Whether other members are known to exist.
@@ -231,6 +235,7 @@ impl Replicator {
             versions: WireNegotiation::default(),
             full_set_wanted: BTreeSet::new(),
             initial_sync_done: false,
+            root_cache: None,
             next_repair: Duration::ZERO,
             next_scan: Duration::ZERO,
             expects_peers: false,
@@ -294,6 +299,9 @@ impl Replicator {
             Event::PeerDown(peer) => self.peer_down(peer, now),
             Event::Frame(from, frame) => self.on_frame(from, frame, now, rng),
             Event::LocalBatch(batch) => self.on_local_batch(&batch, rng),
+            Event::Stored(scope, versions) => {
+                self.receive_intents(self.me, &scope, versions, (Delivery::Pulled, now));
+            }
             Event::Tick => {
                 self.tick(now, rng);
                 self.scan_tombstones(now, rng);

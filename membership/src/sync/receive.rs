@@ -18,7 +18,7 @@ use crate::replica::{Change, Gap, IntentChange, SIBLINGS_MAX};
 use crate::wire::Item;
 
 /// Maximum number of scopes that remote records may create.
-const SCOPES_MAX: usize = 10_000;
+const SCOPES_MAX: usize = 50_000;
 
 /// Limit on pending requests for an origin's full fact set. It does not apply to origins with stored facts.
 const FULL_SET_REQUESTS_MAX: usize = 1_000;
@@ -313,7 +313,7 @@ impl Replicator {
     /// Whether a version can be skipped without checking its signature: it is already stored, its tombstone was
     /// collected, or newer versions fill its writer's quota.
     fn can_skip(&mut self, scope: &Scope, version: &Signed<Intent>, now: Duration) -> bool {
-        let siblings = self.replica.intent(scope, &version.value().key);
+        let siblings = self.replica.shared_intent(scope, &version.value().key);
         if siblings.is_some_and(|siblings| siblings.versions().any(|held| held.digest() == version.digest())) {
             return true;
         }

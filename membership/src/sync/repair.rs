@@ -130,12 +130,16 @@ impl Replicator {
     }
 
     fn send_hello(&mut self, peer: NodeId) {
-        self.send(
-            peer,
-            &Message::Hello {
-                root: self.replica.root_of_roots(),
-            },
-        );
+        let root = self.root_of_roots();
+        self.send(peer, &Message::Hello { root });
+    }
+
+    /// Cached, because it takes a hash per scope.
+    fn root_of_roots(&mut self) -> Digest {
+        let changes = self.replica.change_count();
+        self.root_cache.take_if(|(at, _)| *at != changes);
+        let compute = || (changes, self.replica.root_of_roots());
+        self.root_cache.get_or_insert_with(compute).1
     }
 
     pub(super) fn tick(&mut self, now: Duration, rng: &mut dyn RngCore) {
@@ -166,7 +170,7 @@ impl Replicator {
     }
 
     pub(super) fn on_hello(&mut self, from: NodeId, root: Digest, now: Duration) {
-        if root == self.replica.root_of_roots() {
+        if root == self.root_of_roots() {
             self.initial_sync_done = true;
             self.on_roots_equal(from, None);
         } else if self.may_respond(from, now) {
@@ -272,9 +276,9 @@ impl Replicator {
                 }
             }
         }
-        waiting.append(&mut queue);
+        waiting.into_iter().rev().for_each(|want| queue.push_front(want));
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.queue = waiting;
+            peer.queue = queue;
         }
         if let Some((want, window)) = found {
             let how = PullOptions {

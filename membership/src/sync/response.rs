@@ -62,12 +62,12 @@ pub(super) fn sums(replica: &Replica, scope: &Scope) -> Vec<(u8, ShortDigest)> {
 /// Lists the objects in these buckets, or in all buckets if none are given and the scope is small. Also returns whether
 /// the result was truncated.
 pub(super) fn lists(replica: &Replica, scope: &Scope, buckets: Option<&BTreeSet<u8>>) -> (Vec<BucketListing>, bool) {
-    let small = replica.intents(scope).take(EAGER_LIST_MAX + 1).count() <= EAGER_LIST_MAX;
+    let small = replica.shared_intents(scope).take(EAGER_LIST_MAX + 1).count() <= EAGER_LIST_MAX;
     if buckets.is_none() && !small {
         return (Vec::new(), false);
     }
     let mut lists: BTreeMap<u8, Vec<(ShortDigest, ShortDigest)>> = BTreeMap::new();
-    for (_, siblings) in replica.intents(scope) {
+    for (_, siblings) in replica.shared_intents(scope) {
         let bucket = siblings.bucket();
         if buckets.is_none_or(|buckets| buckets.contains(&bucket)) {
             lists.entry(bucket).or_default().push(entry(siblings));
@@ -189,7 +189,7 @@ fn objects_for(replica: &Replica, pull: &Pull, answer: &mut ResponseBuilder) {
             theirs.get(&key) != Some(&versions)
         }
     };
-    let all = replica.intents(&pull.scope).map(|(_, siblings)| siblings);
+    let all = replica.shared_intents(&pull.scope).map(|(_, siblings)| siblings);
     let mut objects: Vec<_> = all.filter(lacking).collect();
     objects.sort_by_key(|siblings| replica.usage(siblings.visible().dot.writer).version_bytes);
     for siblings in objects {

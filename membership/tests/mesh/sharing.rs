@@ -102,11 +102,7 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     a.shutdown().await;
     assert!(!b.free(&scope, key).await.unwrap(), "the anchor is down");
-    assert_eq!(
-        b.keys_being_released().await.unwrap(),
-        [(scope.clone(), key.to_owned())]
-    );
-    assert_eq!(b.claim(scope.clone(), key).await, held(&b));
+    assert_eq!(b.keys_being_released().await.unwrap(), [], "the release is postponed");
     // An unanswered claim may still have been granted, so it is listed as held.
     assert!(b.claim(scope.clone(), "10.0.0.2").await.is_err());
     assert_eq!(b.keys_held().await.unwrap(), [(scope.clone(), "10.0.0.2".to_owned())]);
@@ -114,6 +110,7 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
 
     let a = one.start().await;
     wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
+    assert_eq!(b.keys_being_released().await.unwrap().len(), 2);
     for key in [key, "10.0.0.2"] {
         assert!(b.free(&scope, key).await.unwrap());
         assert!(

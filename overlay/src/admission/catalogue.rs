@@ -1,6 +1,6 @@
 //! All objects of all domains, against which admission checks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -9,9 +9,10 @@ use membership::hlc::Stamp;
 use membership::id::{Label, Scope};
 use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
+use rpds::RedBlackTreeMapSync;
 
+use super::externals::Externals;
 pub use crate::admission::contents::Contents;
-use crate::object::GatewaySpec;
 use crate::object::age::acquired_at;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
@@ -19,10 +20,12 @@ use crate::view::claims;
 use crate::view::fact::FactKind;
 use crate::view::vni::{Owner, Owners};
 
-/// The objects of all domains.
+/// The objects of all domains. It is cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
-    domains: BTreeMap<DomainName, Contents>,
+    domains: RedBlackTreeMapSync<DomainName, Contents>,
+    vnis: Owners,
+    pub(super) externals: Externals,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
     /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
@@ -54,15 +57,47 @@ impl Catalogue {
 
     /// Adds an object.
     pub fn insert(&mut self, object: Object, stamp: Stamp) {
-        let contents = self.domains.entry(object.domain).or_default();
-        contents.insert(object.name, object.spec, stamp);
+        let (kind, Object { domain, name, spec }) = (object.kind(), object);
+        self.index(&domain, kind, &name, false);
+        self.contents_mut(&domain).insert(name.clone(), spec, stamp);
+        self.index(&domain, kind, &name, true);
     }
 
     /// Removes an object, but keeps its claimed addresses.
     pub fn remove(&mut self, domain: &DomainName, kind: Kind, name: &Label) {
+        self.index(domain, kind, name, false);
         if let Some(contents) = self.domains.get_mut(domain) {
             contents.forget(kind, name);
         }
+    }
+
+    fn contents_mut(&mut self, domain: &DomainName) -> &mut Contents {
+        if !self.domains.contains_key(domain) {
+            self.domains.insert_mut(domain.clone(), Contents::default());
+        }
+        self.domains.get_mut(domain).expect("just inserted")
+    }
+
+    /// Adds a stored object's VNI or external addresses to the indexes, or removes them.
+    fn index(&mut self, domain: &DomainName, kind: Kind, name: &Label, present: bool) -> Option<()> {
+        let contents = self.domains.get(domain)?;
+        match kind {
+            Kind::Gateway => self.externals.set(domain, name, contents.gateways.get(name)?, present),
+            Kind::Network => {
+                let (spec, stamp) = contents.networks.get(name)?;
+                let owner = Owner {
+                    stamp: *stamp,
+                    domain: domain.clone(),
+                    network: name.clone(),
+                };
+                match present {
+                    true => self.vnis.insert(spec.vni?, owner),
+                    false => self.vnis.remove(spec.vni?, domain, name),
+                }
+            }
+            _ => {}
+        }
+        Some(())
     }
 
     /// Adds the addresses that hosts claimed in a domain. `verify` checks a claim's signatures.
@@ -78,7 +113,7 @@ impl Catalogue {
         domain: &DomainName,
         claimed: impl IntoIterator<Item = ((NetworkName, IpAddr), EndpointName)>,
     ) {
-        let held = &mut self.domains.entry(domain.clone()).or_default().claimed;
+        let held = &mut self.contents_mut(domain).claimed;
         for (place, endpoint) in claimed {
             held.insert_mut(place, endpoint);
         }
@@ -98,7 +133,13 @@ impl Catalogue {
     /// Loads or reloads one domain from the replica.
     pub fn read(&mut self, replica: &Replica, domain: &DomainName, verify: &dyn Fn(&Claim) -> Option<u64>) {
         let scope = Scope::Domain(domain.clone());
-        self.domains.remove(domain);
+        for kind in [Kind::Network, Kind::Gateway] {
+            let names = self.domains.get(domain).map(|it| it.names(kind)).unwrap_or_default();
+            for name in Vec::from_iter(names.into_iter().cloned()) {
+                self.index(domain, kind, &name, false);
+            }
+        }
+        self.domains.remove_mut(domain);
         replica
             .intents(&scope)
             .for_each(|(_, siblings)| self.add_version(siblings.visible()));
@@ -113,9 +154,9 @@ impl Catalogue {
             return false;
         }
         let scope = Scope::Domain(domain.clone());
-        let contents = self.domains.entry(domain.clone()).or_default();
+        self.contents_mut(domain);
         for (kind, name) in touched.iter().filter_map(Kind::of_key) {
-            contents.forget(kind, &name);
+            self.remove(domain, kind, &name);
         }
         for siblings in touched.iter().filter_map(|key| replica.intent(&scope, key)) {
             self.add_version(siblings.visible());
@@ -132,24 +173,6 @@ impl Catalogue {
     /// The network that owns each VNI.
     #[must_use]
     pub fn vnis(&self) -> Owners {
-        let networks = self.domains.iter().flat_map(|(domain, contents)| {
-            contents.networks.iter().filter_map(move |(network, (spec, stamp))| {
-                Some((
-                    spec.vni?,
-                    Owner {
-                        stamp: *stamp,
-                        domain: domain.clone(),
-                        network: network.clone(),
-                    },
-                ))
-            })
-        });
-        Owners::of(networks)
-    }
-
-    pub(super) fn gateways(&self) -> impl Iterator<Item = ((&DomainName, &Label), &GatewaySpec)> {
-        self.domains
-            .iter()
-            .flat_map(|(domain, it)| it.gateways.iter().map(move |(name, spec)| ((domain, name), spec)))
+        self.vnis.clone()
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use membership::id::Label;
 
 use super::contents::Contents;
+use super::lookup::group;
 use super::refusal::{Refusal, Rule};
 use crate::function::{Capability, Config, ConfigError, Signer};
 use crate::object::chain::{ChainStep, FunctionName};
@@ -30,10 +31,19 @@ pub enum ChainFault {
 }
 
 pub(super) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object)]) -> Vec<Refusal> {
+    let steps = after
+        .chains
+        .iter()
+        .flat_map(|(chain, it)| it.steps.iter().map(move |step| (chain, step)));
+    let users = group(steps.filter_map(|user| match &user.1.function {
+        Some(FunctionName::Pushed(name)) => Some((name, user)),
+        _ => None,
+    }));
     let refusals = part.iter().filter_map(|(index, object)| {
         let (path, fault) = match &object.spec {
             Spec::Function(spec) if before.functions.get(&object.name) != Some(spec) => {
-                (String::new(), function(after, &object.name, spec).err()?)
+                let users = users.get(&object.name).map_or(&[][..], Vec::as_slice);
+                (String::new(), function(after, users, spec).err()?)
             }
             Spec::Chain(spec) if spec.steps.is_empty() => (
                 "spec.steps".into(),
@@ -51,7 +61,8 @@ pub(super) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object
     refusals.collect()
 }
 
-fn function(contents: &Contents, name: &Label, spec: &FunctionSpec) -> Result<(), ChainFault> {
+/// `users` are the steps that call the function, each with its chain.
+fn function(contents: &Contents, users: &[(&Label, &ChainStep)], spec: &FunctionSpec) -> Result<(), ChainFault> {
     if contents
         .spec
         .as_ref()
@@ -59,12 +70,8 @@ fn function(contents: &Contents, name: &Label, spec: &FunctionSpec) -> Result<()
     {
         return Err(ChainFault::Untrusted(spec.signer));
     }
-    let name = Some(FunctionName::Pushed(name.clone()));
-    contents.chains.iter().try_for_each(|(chain, spec)| {
-        let mut users = spec.steps.iter().filter(|it| it.function == name);
-        users
-            .try_for_each(|it| step(contents, it))
-            .map_err(|fault| ChainFault::Breaks(chain.clone(), fault.into()))
+    users.iter().try_for_each(|&(chain, it)| {
+        step(contents, it).map_err(|fault| ChainFault::Breaks(chain.clone(), fault.into()))
     })
 }
 

@@ -8,13 +8,17 @@ use membership::id::Label;
 
 use super::contents::Contents;
 use super::edge_fault::EdgeFault as Fault;
+use super::externals::Externals;
+use super::lookup::Lookup;
 use super::refusal::{Refusal, Rule};
+use super::rules::REFUSALS_MAX;
 use crate::object::gateway::GatewayMode;
 use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
 use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
 use crate::types::name::DomainName;
 use crate::types::prefix::overlap;
-use crate::types::subnet::{Subnet, unusable_address};
+use crate::types::prefix_index::PrefixIndex;
+use crate::types::subnet::unusable_address;
 use crate::view::fact::Binding;
 
 const PATH_MAX: usize = 1024;
@@ -22,7 +26,8 @@ const PATH_MAX: usize = 1024;
 /// The node addresses and gateways of the whole cluster, which external addresses must not overlap.
 pub(super) struct Outside<'a> {
     pub(super) nodes: &'a BTreeSet<IpAddr>,
-    pub(super) gateways: BTreeMap<(&'a DomainName, &'a Label), &'a GatewaySpec>,
+    /// It has the stored gateways of the domain that is being checked.
+    pub(super) externals: &'a Externals,
 }
 
 /// The error is a field's path and its fault.
@@ -35,9 +40,9 @@ pub(super) fn check(
     part: &[(usize, &Object)],
     outside: &Outside<'_>,
 ) -> Vec<Refusal> {
-    let mut faults = Rules::faults(domain, after, outside);
+    let mut faults = Rules::faults(domain, (before, after), outside);
     if !faults.is_empty() {
-        let old = Rules::faults(domain, before, outside);
+        let old = Rules::faults(domain, (before, before), outside);
         faults.retain(|(kind, name), fault| {
             old.get(&(*kind, name)) != Some(fault) || before.get(*kind, name) != after.get(*kind, name)
         });
@@ -46,23 +51,33 @@ pub(super) fn check(
         part.iter()
             .filter(|(_, it)| before.get(it.kind(), &it.name) != after.get(it.kind(), &it.name))
     };
-    let refusals = faults.into_iter().filter_map(|((kind, name), (path, fault))| {
-        Some(match changed().find(|(_, it)| (it.kind(), &it.name) == (kind, name)) {
-            Some((index, _)) => Refusal::new(*index, path, Rule::Edge(fault)),
-            None => Refusal::new(
-                changed().next_back()?.0,
-                "",
-                Rule::BreaksEdge(kind, name.clone(), fault),
-            ),
-        })
-    });
+    let refusals = faults
+        .into_iter()
+        .take(REFUSALS_MAX)
+        .filter_map(|((kind, name), (path, fault))| {
+            Some(match changed().find(|(_, it)| (it.kind(), &it.name) == (kind, name)) {
+                Some((index, _)) => Refusal::new(*index, path, Rule::Edge(fault)),
+                None => Refusal::new(
+                    changed().next_back()?.0,
+                    "",
+                    Rule::BreaksEdge(kind, name.clone(), fault),
+                ),
+            })
+        });
     refusals.collect()
 }
 
 struct Rules<'a> {
     domain: &'a DomainName,
     contents: &'a Contents,
-    outside: &'a Outside<'a>,
+    lookup: Lookup<'a>,
+    nodes: &'a BTreeSet<IpAddr>,
+    /// The gateways of other domains, and those in `contents`.
+    externals: Externals,
+    pools: PrefixIndex<()>,
+    /// The first gateway of each router.
+    gateway_of: BTreeMap<&'a Label, &'a Label>,
+    frontends: BTreeSet<IpAddr>,
     /// The owner of each exclusively assigned address.
     owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
@@ -73,16 +88,36 @@ struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// The first fault of each object.
+    /// The first fault of each object in `contents`.
     fn faults(
         domain: &'a DomainName,
-        contents: &'a Contents,
+        (stored, contents): (&Contents, &'a Contents),
         outside: &'a Outside<'a>,
     ) -> BTreeMap<(Kind, &'a Label), (&'static str, Fault)> {
+        let (mut externals, gateways) = (outside.externals.clone(), contents.gateways.iter());
+        if stored.gateways != contents.gateways {
+            stored
+                .gateways
+                .iter()
+                .for_each(|(name, it)| externals.set(domain, name, it, false));
+            gateways
+                .clone()
+                .for_each(|(name, it)| externals.set(domain, name, it, true));
+        }
+        let pools = gateways.clone().flat_map(|(_, it)| it.address_pool.iter());
         let mut rules = Self {
             domain,
             contents,
-            outside,
+            lookup: Lookup::new(contents),
+            nodes: outside.nodes,
+            externals,
+            pools: pools.map(|it| (it.net(), ())).collect(),
+            gateway_of: gateways.rev().map(|(name, it)| (&it.router, name)).collect(),
+            frontends: contents
+                .balancers
+                .values()
+                .flat_map(|it| it.addresses.iter().copied())
+                .collect(),
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
             assigned: BTreeMap::new(),
@@ -133,11 +168,9 @@ impl<'a> Rules<'a> {
             .extend(claimed.map(|((_, address), name)| (*address, (Kind::Endpoint, name))));
     }
 
-    fn subnets(&self) -> impl Iterator<Item = (&'a Label, Subnet)> + use<'a> {
-        self.contents
-            .networks
-            .iter()
-            .flat_map(|(name, (spec, _))| spec.subnets.iter().map(move |subnet| (name, *subnet)))
+    fn subnets_of(&self, network: &Label) -> impl Iterator<Item = IpNet> + use<'a> {
+        let spec = self.contents.networks.get(network).into_iter();
+        spec.flat_map(|(it, _)| it.subnets.iter().map(|subnet| subnet.net()))
     }
 
     fn gateway(&mut self, name: &'a Label, spec: &GatewaySpec) -> Checked {
@@ -147,18 +180,10 @@ impl<'a> Rules<'a> {
             .routers
             .get(&spec.router)
             .ok_or(("spec.router", Fault::Missing(Kind::Router, spec.router.clone())))?;
-        if let Some((other, _)) = self
-            .contents
-            .gateways
-            .range::<Label, _>(..name)
-            .find(|(_, other)| other.router == spec.router)
-        {
+        if let Some(&other) = self.gateway_of.get(&spec.router).filter(|other| **other != name) {
             return Err(("spec.router", Fault::RouterTaken(other.clone())));
         }
-        let joined = self
-            .subnets()
-            .filter(|(network, _)| router.networks.contains(*network))
-            .map(|(_, it)| it.net());
+        let joined = router.networks.iter().flat_map(|it| self.subnets_of(it));
         let inner: Vec<_> = joined.chain(router.routes.keys().map(|it| it.net())).collect();
         if let Some(prefix) = spec
             .routed_prefixes
@@ -190,44 +215,13 @@ impl<'a> Rules<'a> {
         if !spec.supports_family(prefix.addr()) {
             return Err(Fault::NoNextHop(prefix));
         }
-        let refuse = |other: Option<String>| other.map_or(Ok(()), |other| Err(Fault::Overlap(prefix, other)));
-        refuse(
-            self.outside
-                .nodes
-                .iter()
-                .find(|it| prefix.contains(*it))
-                .map(|it| format!("the node address {it}")),
-        )?;
-        refuse(
-            self.subnets()
-                .find(|(_, it)| !routed && overlap(it.net(), prefix))
-                .map(|(network, it)| format!("{it} of Network {network}")),
-        )?;
-        let own = self
-            .contents
-            .gateways
-            .iter()
-            .map(|(other, it)| ((self.domain, other), it));
-        let others = self
-            .outside
-            .gateways
-            .iter()
-            .filter(|((domain, _), _)| *domain != self.domain)
-            .map(|(key, it)| (*key, *it));
-        for ((domain, other), theirs) in own.chain(others) {
-            refuse(
-                theirs
-                    .next_hops
-                    .iter()
-                    .find(|it| prefix.contains(*it))
-                    .map(|it| format!("the next hop {it} of Gateway {domain}/{other}")),
-            )?;
-            let clash = theirs
-                .external_prefixes()
-                .find(|(_, it)| (domain, other) != (self.domain, name) && overlap(*it, prefix));
-            refuse(clash.map(|(_, it)| format!("{it} of Gateway {domain}/{other}")))?;
-        }
-        Ok(())
+        let node = self.nodes.range(prefix.network()..=prefix.broadcast()).next();
+        let subnet = || self.lookup.subnets(prefix).next().filter(|_| !routed);
+        let other = node
+            .map(|it| format!("the node address {it}"))
+            .or_else(|| subnet().map(|(network, it)| format!("{it} of Network {network}")))
+            .or_else(|| self.externals.clash((self.domain, name), prefix));
+        other.map_or(Ok(()), |other| Err(Fault::Overlap(prefix, other)))
     }
 
     fn floating_ip(&mut self, name: &'a Label, spec: &'a FloatingIPSpec) -> Checked {
@@ -268,9 +262,7 @@ impl<'a> Rules<'a> {
         if let Some(&first) = addresses.iter().find(|it| it.is_ipv4() == v4) {
             self.take_inner(first, name).map_err(|fault| ("spec.endpoint", fault))?;
         }
-        let has_family = self
-            .subnets()
-            .any(|(of, subnet)| of == network && subnet.ipv4().is_some() == v4);
+        let has_family = self.subnets_of(network).any(|it| it.addr().is_ipv4() == v4);
         require(
             self.is_behind(gateway, network) && has_family,
             "spec.endpoint",
@@ -288,14 +280,15 @@ impl<'a> Rules<'a> {
         if spec.endpoint.is_some() {
             return Err(Fault::Field("specify either `endpoint` or `innerAddress`"));
         }
-        if self.contents.balancers.values().any(|it| it.addresses.contains(&inner)) {
+        if self.frontends.contains(&inner) {
             return Err(Fault::Field(
                 "it belongs to a load balancer; add an address of the pool to that instead",
             ));
         }
         let (_, subnet) = self
-            .subnets()
-            .find(|(network, it)| it.contains(inner) && self.is_behind(gateway, network))
+            .lookup
+            .subnets(inner)
+            .find(|(network, _)| self.is_behind(gateway, network))
             .filter(|_| inner.is_ipv4() == spec.address.is_ipv4())
             .ok_or(Fault::InnerUnreachable(inner))?;
         subnet
@@ -331,7 +324,7 @@ impl<'a> Rules<'a> {
         }
         let usable = |backend: &IpAddr| {
             spec.addresses.iter().any(|it| it.is_ipv4() == backend.is_ipv4())
-                && (self.subnets().any(|(_, it)| it.contains(*backend)) || self.owners.contains_key(backend))
+                && (self.lookup.subnets(*backend).next().is_some() || self.owners.contains_key(backend))
         };
         spec.backends
             .addresses
@@ -342,11 +335,11 @@ impl<'a> Rules<'a> {
 
     fn frontend_address(&self, address: IpAddr) -> Result<(), Fault> {
         self.free(address)?;
-        match self.subnets().find(|(_, it)| it.contains(address)) {
+        match self.lookup.subnets(address).next() {
             Some((_, subnet)) => subnet
                 .check_assignable(address)
                 .map_err(|why| Fault::Reserved(address, why)),
-            None if self.contents.gateways.values().any(|it| it.pool_contains(address)) => Ok(()),
+            None if self.pools.overlapping(address).next().is_some() => Ok(()),
             None => Err(Fault::NoSubnetOrPool(address)),
         }
     }

@@ -32,11 +32,13 @@ pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], contested: &BTr
         return;
     }
     let mut taken = taken_addresses(after);
+    let addressed = after.floating_ips.values().filter(|it| !it.address.is_unspecified());
+    let mut served = BTreeSet::from_iter(addressed.filter_map(|it| Some((it.endpoint.clone()?, it.address.is_ipv4()))));
     for (name, given) in wanting {
         let Some(gateway) = after.gateways.get(&given.gateway) else {
             continue;
         };
-        let v4 = family(after, gateway, given);
+        let v4 = family(after, &served, gateway, given);
         let free = gateway
             .address_pool
             .iter()
@@ -46,6 +48,7 @@ pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], contested: &BTr
         let candidates = free.take(contested.len() + 1);
         if let Some(address) = candidates.min_by_key(|it| contested.contains(it)) {
             taken.insert(address);
+            served.extend(given.endpoint.clone().map(|it| (it, address.is_ipv4())));
             set_address(after, name, address);
         }
     }
@@ -66,16 +69,21 @@ fn taken_addresses(contents: &Contents) -> BTreeSet<IpAddr> {
 }
 
 /// The family to allocate from, as true for IPv4: that of the inner address, or else the first that the pool has and
-/// the endpoint can still use. An exhausted IPv4 pool therefore does not yield an IPv6 address.
-fn family(contents: &Contents, gateway: &GatewaySpec, given: &FloatingIPSpec) -> Option<bool> {
+/// the endpoint can still use. An exhausted IPv4 pool therefore does not yield an IPv6 address. `served` has the
+/// endpoints that have a floating IP, with its family.
+fn family(
+    contents: &Contents,
+    served: &BTreeSet<(Label, bool)>,
+    gateway: &GatewaySpec,
+    given: &FloatingIPSpec,
+) -> Option<bool> {
     let endpoint = given.endpoint.as_ref();
     let network = endpoint.and_then(|name| contents.networks.get(&contents.endpoints.get(name)?.network));
     let is_in_pool = |v4: &bool| gateway.address_pool.iter().any(|it| it.net().addr().is_ipv4() == *v4);
     let suits = |v4: &bool| {
-        let mut others = contents.floating_ips.values().filter(|it| !it.address.is_unspecified());
         given.inner_address.is_none_or(|it| it.is_ipv4() == *v4)
             && network.is_none_or(|(it, _)| it.subnets.iter().any(|subnet| subnet.ipv4().is_some() == *v4))
-            && !others.any(|it| endpoint.is_some() && it.endpoint.as_ref() == endpoint && it.address.is_ipv4() == *v4)
+            && endpoint.is_none_or(|it| !served.contains(&(it.clone(), *v4)))
     };
     let mut pooled = [true, false].into_iter().filter(is_in_pool);
     // If none suits, the checks explain why.

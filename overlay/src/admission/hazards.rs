@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use membership::id::Label;
 
 use super::contents::Contents;
 use super::{Change, Outcome};
 use crate::object::chain::{ChainDirection, ChainSpec, STEPS_MAX};
-use crate::object::{EndpointSpec, Kind, Spec};
+use crate::object::{Kind, Spec};
+use crate::types::prefix_index::PrefixIndex;
 
 /// One message for each hazard.
 #[must_use]
@@ -18,6 +20,7 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
     );
     let (mut endpoints, mut domain, mut warnings) = (BTreeMap::new(), None, Vec::new());
     let (mut changes_chain, mut inner_addresses) = (false, Vec::new());
+    let known_ports = before.chains.values().flat_map(ports).collect();
     for Change { object, .. } in changes.iter().filter(|it| it.outcome != Outcome::Unchanged) {
         match &object.spec {
             Spec::Domain(spec) => domain = Some(spec),
@@ -26,22 +29,20 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
             Spec::Chain(spec) => {
                 changes_chain = true;
                 chains.insert(&object.name, spec);
-                warnings.extend(taken_ports(before, spec));
+                warnings.extend(taken_ports(before, &known_ports, spec));
             }
             Spec::FloatingIP(spec) => inner_addresses.extend(spec.inner_address.map(|it| (&object.name, it))),
             _ => {}
         }
     }
+    let all = endpoints.values().copied().chain(before.endpoints.values());
+    let usable = all.take_while(|_| !inner_addresses.is_empty()).flat_map(|it| {
+        let own = it.addresses.iter().map(|address| IpNet::from(*address));
+        own.chain(it.allowed_addresses.iter().map(|it| it.net()))
+    });
+    let usable = PrefixIndex::from_iter(usable.map(|prefix| (prefix, ())));
     for (name, address) in inner_addresses {
-        let may_use = |it: &EndpointSpec| {
-            it.addresses.contains(&address) || it.allowed_addresses.iter().any(|it| it.net().contains(&address))
-        };
-        if !endpoints
-            .values()
-            .copied()
-            .chain(before.endpoints.values())
-            .any(may_use)
-        {
+        if usable.overlapping(address).next().is_none() {
             warnings.push(format!(
                 "no endpoint lists {address}, the innerAddress of FloatingIP {name}"
             ));
@@ -59,10 +60,12 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
         .iter()
         .take_while(|_| changes_chain)
         .filter(|(name, _)| !endpoints.contains_key(name));
+    let mut checked = BTreeSet::new();
     let overlong = endpoints
         .iter()
         .map(|(name, spec)| (*name, *spec))
         .chain(unchanged)
+        .filter(|(_, it)| checked.insert(&it.labels))
         .find(|(_, endpoint)| {
             [ChainDirection::Egress, ChainDirection::Ingress]
                 .iter()
@@ -89,7 +92,8 @@ pub fn released_ports(before: &Contents, changes: &[Change], deleted: &[(Kind, L
         Spec::Chain(spec) => Some((&it.object.name, spec)),
         _ => None,
     }));
-    let stays = |kind, name: &Label| !deleted.iter().any(|it| it.0 == kind && it.1 == *name);
+    let deleted = BTreeSet::from_iter(deleted.iter().map(|(kind, name)| (*kind, name.as_str())));
+    let stays = |kind, name: &Label| !deleted.contains(&(kind, name.as_str()));
     let kept = chains.into_iter().filter(|(name, _)| stays(Kind::Chain, name));
     let kept = BTreeSet::from_iter(kept.flat_map(|(_, it)| ports(it)));
     let all = BTreeSet::from_iter(before.chains.values().flat_map(ports));
@@ -116,10 +120,9 @@ fn ports(chain: &ChainSpec) -> BTreeSet<Label> {
 }
 
 /// Existing endpoints that a chain turns into appliance ports.
-fn taken_ports(before: &Contents, chain: &ChainSpec) -> Vec<String> {
-    let known = before.chains.values().flat_map(ports).collect();
+fn taken_ports(before: &Contents, known: &BTreeSet<Label>, chain: &ChainSpec) -> Vec<String> {
     ports(chain)
-        .difference(&known)
+        .difference(known)
         .filter(|name| before.endpoints.contains_key(*name))
         .map(|name| format!("endpoint {name} becomes an appliance port, and carries only the chain's traffic"))
         .collect()

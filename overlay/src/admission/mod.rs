@@ -11,10 +11,12 @@ pub(crate) mod contents;
 pub mod delete;
 mod edge;
 mod edge_fault;
+mod externals;
 mod fill;
 mod floating;
 pub mod hazards;
 mod holders;
+mod lookup;
 pub mod order;
 pub mod privilege;
 pub mod quota;
@@ -30,6 +32,7 @@ use membership::hlc::Stamp;
 use membership::record::RECORD_MAX;
 
 use self::catalogue::{Catalogue, Contents};
+use self::externals::Externals;
 use crate::object::{Object, Spec};
 use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
@@ -87,24 +90,20 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     for (index, object) in objects.iter().enumerate() {
         parts.entry(&object.domain).or_default().push((index, object));
     }
-    let mut vnis = catalogue.vnis();
-    let mut outside = edge::Outside {
-        nodes: &catalogue.node_addresses,
-        gateways: catalogue.gateways().collect(),
-    };
+    let (mut vnis, mut externals) = (catalogue.vnis(), catalogue.externals.clone());
     let empty = Contents::default();
     let mut verdicts = Verdicts::new();
     for (domain, part) in parts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
-        let verdict = admit_domain(domain, before, &part, &vnis, &outside, catalogue);
-        if let Ok(changes) = &verdict {
-            changes.iter().for_each(|change| reserve_vni(&mut vnis, &change.object));
-            outside
-                .gateways
-                .extend(part.iter().filter_map(|&(_, object)| match &object.spec {
-                    Spec::Gateway(spec) => Some(((domain, &object.name), spec)),
-                    _ => None,
-                }));
+        let verdict = admit_domain(domain, before, &part, &vnis, &externals, catalogue);
+        for Change { object, .. } in verdict.iter().flatten() {
+            reserve_vni(&mut vnis, object);
+            if let Spec::Gateway(spec) = &object.spec {
+                if let Some(stored) = before.gateways.get(&object.name) {
+                    externals.set(domain, &object.name, stored, false);
+                }
+                externals.set(domain, &object.name, spec, true);
+            }
         }
         verdicts.insert(domain.clone(), verdict);
     }
@@ -136,7 +135,7 @@ fn admit_domain(
     before: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
-    outside: &edge::Outside<'_>,
+    externals: &Externals,
     catalogue: &Catalogue,
 ) -> Result<Vec<Change>, Vec<Refusal>> {
     let refusals = find_duplicates(part);
@@ -153,7 +152,11 @@ fn admit_domain(
         catalogue.exclusive_sources,
     );
     refusals.extend(quota::check(before, &after, part, catalogue.small_policies));
-    refusals.extend(edge::check(domain, before, &after, part, outside));
+    let outside = edge::Outside {
+        nodes: &catalogue.node_addresses,
+        externals,
+    };
+    refusals.extend(edge::check(domain, before, &after, part, &outside));
     refusals.extend(chains::check(before, &after, part));
     let changes: Vec<Change> = part
         .iter()

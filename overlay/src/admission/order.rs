@@ -100,9 +100,8 @@ fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [
 }
 
 fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -> bool {
-    selectors
-        .iter()
-        .all(|it| it.selects(&old.labels) == it.selects(&new.labels))
+    let selects_alike = |it: &&Selector| it.selects(&old.labels) == it.selects(&new.labels);
+    (old.labels == new.labels || selectors.iter().all(selects_alike))
         && *new
             == EndpointSpec {
                 labels: new.labels.clone(),

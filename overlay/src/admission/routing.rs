@@ -17,16 +17,20 @@ impl Check<'_> {
             if !after.networks.contains_key(network) {
                 self.refuse(index, "spec.networks", Rule::NoNetwork(network.clone()));
             }
-            let mut others = after.routers_of(network).filter(|(other, _)| *other != name);
+            let mut others = self
+                .lookup
+                .routers_of(network)
+                .iter()
+                .copied()
+                .filter(|(other, _)| *other != name);
             if let Some((router, _)) = others.find(|(other, _)| self.is_blamed(index, (Kind::Router, other))) {
                 let (network, router) = (network.clone(), router.clone());
                 self.refuse(index, "spec.networks", Rule::NetworkJoined { network, router });
             }
         }
         let mac = router_mac(self.domain, name);
-        let mut endpoints = after.endpoints.iter();
-        let same = endpoints.find(|(_, spec)| spec.mac == Some(mac) && given.networks.contains(&spec.network));
-        if let Some((endpoint, _)) = same {
+        let mut endpoints = given.networks.iter().flat_map(|it| self.lookup.endpoints_of(it));
+        if let Some(&(endpoint, _)) = endpoints.find(|(_, spec)| spec.mac == Some(mac)) {
             let endpoint = endpoint.clone();
             self.refuse(index, "name", Rule::RouterMacTaken { mac, endpoint });
         }
@@ -38,13 +42,15 @@ impl Check<'_> {
     /// Refuses a network change that would invalidate its router. Routers in the same apply are checked separately.
     pub(super) fn check_affected_routers(&mut self, index: usize, network: &NetworkName) {
         let (before, after) = (self.before, self.after);
-        for (router, spec) in after.routers_of(network) {
+        let lookup = self.lookup.clone();
+        for &(router, spec) in lookup.routers_of(network) {
             let given = self.positions.contains_key(&(Kind::Router, router));
-            if given || !faults(spec, before).is_empty() {
-                continue;
-            }
-            for why in faults(spec, after) {
-                let (router, why) = (router.clone(), why.to_string());
+            let new_faults = || match given || !faults(spec, before).is_empty() {
+                true => Vec::new(),
+                false => faults(spec, after).iter().map(Rule::to_string).collect(),
+            };
+            for why in self.router_faults.entry(router).or_insert_with(new_faults).clone() {
+                let router = router.clone();
                 self.refuse(index, "spec.subnets", Rule::BreaksRouter { router, why });
             }
         }
@@ -69,13 +75,9 @@ impl Check<'_> {
                 self.refuse(index, "spec.allowedAddresses", rule);
                 continue;
             }
-            let others = self
-                .after
-                .endpoints_of(&given.network)
-                .filter(|(other, _)| *other != name);
-            let mut same = others
-                .take_while(|_| self.exclusive_sources)
-                .filter(|(_, spec)| spec.allowed_addresses.contains(&prefix));
+            let others = self.exclusive_sources.then(|| self.lookup.endpoints_of(&given.network));
+            let others = others.into_iter().flatten().copied();
+            let mut same = others.filter(|(other, spec)| *other != name && spec.allowed_addresses.contains(&prefix));
             let same = same.find(|(other, _)| self.is_blamed(index, (Kind::Endpoint, other)));
             let allowed = same.map(|(endpoint, _)| Rule::SourceTaken {
                 prefix: source,

@@ -3,28 +3,35 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::rc::Rc;
 
 use membership::id::Label;
 
 use super::BODY_MAX;
 use super::catalogue::Contents;
 use super::holders::{AssignedAddress, Holders};
+use super::lookup::Lookup;
 use super::refusal::{Refusal, Rule};
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, Kind, NetworkSpec, Object, Spec};
 use crate::types::address::router_mac;
-use crate::types::name::{DomainName, EndpointName, NetworkName};
+use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName, Vni};
 use crate::view::vni::Owners;
 
 /// Checking stops after this many refusals.
-const REFUSALS_MAX: usize = 100;
+pub(super) const REFUSALS_MAX: usize = 100;
 
 /// The inputs and collected refusals of one domain's check.
 pub(super) struct Check<'a> {
     pub(super) domain: &'a DomainName,
     pub(super) before: &'a Contents,
     pub(super) after: &'a Contents,
-    pub(super) part: &'a [(usize, &'a Object)],
+    /// Indexes of `after`.
+    pub(super) lookup: Rc<Lookup<'a>>,
+    /// The first given network with each explicit VNI, and its index.
+    given_vnis: BTreeMap<Vni, (usize, &'a NetworkName)>,
+    /// The faults that changes of networks cause in each stored router.
+    pub(super) router_faults: BTreeMap<&'a RouterName, Vec<String>>,
     vnis: &'a Owners,
     pub(super) exclusive_sources: bool,
     pub(super) holders: &'a Holders,
@@ -41,11 +48,17 @@ pub(super) fn check(
     vnis: &Owners,
     exclusive_sources: bool,
 ) -> Vec<Refusal> {
+    let given_vnis = part.iter().rev().filter_map(|(index, it)| match &it.spec {
+        Spec::Network(spec) => Some((spec.vni?, (*index, &it.name))),
+        _ => None,
+    });
     let mut check = Check {
         domain,
         before,
         after,
-        part,
+        lookup: Rc::new(Lookup::new(after)),
+        given_vnis: given_vnis.collect(),
+        router_faults: BTreeMap::new(),
         vnis,
         exclusive_sources,
         refusals: Vec::new(),
@@ -103,20 +116,19 @@ impl Check<'_> {
     }
 
     fn overlaps(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
-        let after = self.after;
-        for (other, (spec, _)) in after.networks.iter().filter(|(other, _)| *other != name) {
-            if !self.is_blamed(index, (Kind::Network, other)) {
-                continue;
-            }
-            for (position, &mine) in given.subnets.iter().enumerate() {
-                if let Some(&theirs) = spec.subnets.iter().find(|theirs| theirs.overlaps(mine)) {
-                    let rule = Rule::SubnetOverlap {
-                        mine,
-                        theirs,
-                        network: other.clone(),
-                    };
-                    self.refuse(index, format!("spec.subnets[{position}]"), rule);
-                }
+        for (position, &mine) in given.subnets.iter().enumerate() {
+            let others = self.lookup.subnets(mine.net());
+            let blamed = others.filter(|(other, _)| *other != name && self.is_blamed(index, (Kind::Network, other)));
+            let mut found = Vec::from_iter(blamed.take(REFUSALS_MAX));
+            found.sort_by_key(|(other, _)| *other);
+            found.dedup_by_key(|(other, _)| *other);
+            for (other, theirs) in found {
+                let rule = Rule::SubnetOverlap {
+                    mine,
+                    theirs,
+                    network: other.clone(),
+                };
+                self.refuse(index, format!("spec.subnets[{position}]"), rule);
             }
         }
     }
@@ -145,45 +157,38 @@ impl Check<'_> {
         let stored = elsewhere
             .filter(|owner| !self.releases_vni(owner, vni))
             .map(|o| (o.domain.clone(), o.network.clone()));
-        let beside = self
-            .part
-            .iter()
-            .take_while(|(other, _)| *other < index)
-            .find_map(|(_, object)| match &object.spec {
-                Spec::Network(spec) if spec.vni == Some(vni) => Some((object.domain.clone(), object.name.clone())),
-                _ => None,
-            });
+        let earlier = self.given_vnis.get(&vni).filter(|(other, _)| *other < index);
+        let beside = earlier.map(|(_, other)| (self.domain.clone(), (*other).clone()));
         if let Some((domain, network)) = stored.or(beside) {
             self.refuse(index, "spec.vni", Rule::VniTaken { vni, domain, network });
         }
     }
 
     /// Whether this apply moves the VNI's current owner to another VNI.
-    fn releases_vni(&self, owner: &crate::view::vni::Owner, vni: crate::types::name::Vni) -> bool {
+    fn releases_vni(&self, owner: &crate::view::vni::Owner, vni: Vni) -> bool {
         let network = self.after.networks.get(&owner.network);
         owner.domain == *self.domain && network.is_some_and(|(spec, _)| spec.vni != Some(vni))
     }
 
     /// Refuses to remove a subnet whose addresses are in use. Endpoints in the same apply are checked separately.
     fn check_removed_subnets(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
-        let Some((old, _)) = self.before.networks.get(name) else {
+        let Some((old, _)) = self
+            .before
+            .networks
+            .get(name)
+            .filter(|(old, _)| old.subnets != given.subnets)
+        else {
             return;
         };
         let lost = |address: &IpAddr| old.subnet_of(*address).is_some() && given.subnet_of(*address).is_none();
         let is_given = |endpoint: &EndpointName| self.positions.contains_key(&(Kind::Endpoint, endpoint));
-        let fixed = self
-            .after
-            .endpoints_of(name)
-            .filter(|(endpoint, _)| !is_given(endpoint));
+        let fixed = self.lookup.endpoints_of(name).iter().copied();
+        let fixed = fixed.filter(|(endpoint, _)| !is_given(endpoint));
         let fixed = fixed.flat_map(|(endpoint, spec)| spec.addresses.iter().map(move |a| (endpoint.clone(), *a)));
-        let claimed = self.after.claimed.iter().filter(|((network, _), holder)| {
-            network == name
-                && self
-                    .after
-                    .endpoints
-                    .get(*holder)
-                    .is_some_and(|spec| spec.network == *name)
-        });
+        let claimed = self.after.claimed.range((name.clone(), IpAddr::from([0; 4]))..);
+        let claimed = claimed
+            .take_while(|((network, _), _)| network == name)
+            .filter(|(_, holder)| self.after.endpoints.get(*holder).is_some_and(|it| it.network == *name));
         let claimed = claimed.map(|((_, address), holder)| (holder.clone(), *address));
         let used: Vec<_> = fixed.chain(claimed).filter(|(_, address)| lost(address)).collect();
         if !used.is_empty() {
@@ -221,7 +226,7 @@ impl Check<'_> {
         let Some(mac) = after.endpoints.get(name).and_then(|spec| spec.mac) else {
             return self.refuse(index, "spec.mac", Rule::NoMacLeft);
         };
-        let mut routers = after.routers_of(&given.network).map(|(router, _)| router);
+        let mut routers = self.lookup.routers_of(&given.network).iter().map(|(router, _)| *router);
         if let Some(router) = routers.find(|router| router_mac(self.domain, router) == mac) {
             let router = router.clone();
             self.refuse(index, "spec.mac", Rule::MacOfRouter { mac, router });

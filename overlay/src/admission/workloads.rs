@@ -16,12 +16,7 @@ impl Check<'_> {
             .iter()
             .map(|forwarder| forwarder.address().ip().to_canonical())
         {
-            if self
-                .after
-                .networks
-                .values()
-                .any(|(network, _)| network.subnet_of(address).is_some())
-            {
+            if self.lookup.subnets(address).next().is_some() {
                 self.refuse(index, "spec.dns.forwarders", Rule::ForwarderInside(address));
             }
         }
@@ -59,8 +54,10 @@ impl Check<'_> {
                     },
                 );
             }
-            if let Some((router, _)) = after
+            if let Some(&(router, _)) = self
+                .lookup
                 .routers_of(&given.network)
+                .iter()
                 .find(|(router, _)| router_mac(self.domain, router) == mac)
             {
                 self.refuse(

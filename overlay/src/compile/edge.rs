@@ -51,7 +51,7 @@ pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<Router
             continue;
         };
         for subnet in view.networks.values().flat_map(|network| network.spec.subnets.iter()) {
-            if !routes.keys().any(|prefix| prefix.contains(&subnet.net())) {
+            if !std::iter::successors(Some(subnet.net()), IpNet::supernet).any(|it| routes.contains_key(&it)) {
                 routes.insert(subnet.net(), Route::Blackhole);
             }
         }

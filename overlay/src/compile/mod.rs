@@ -6,6 +6,7 @@
 //! their FDB entries.
 
 mod chains;
+pub mod dependencies;
 mod edge;
 mod endpoints;
 pub mod incremental;

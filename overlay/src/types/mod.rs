@@ -5,6 +5,7 @@ pub(crate) mod dns_name;
 pub(crate) mod hash;
 pub mod name;
 pub mod prefix;
+pub(crate) mod prefix_index;
 pub mod quantity;
 pub(crate) mod range;
 pub mod subnet;

@@ -1,6 +1,5 @@
 //! Validates address claims.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -25,8 +24,8 @@ pub(crate) struct VerifiedClaim {
     anchor_list: u64,
 }
 
-/// Returns the winning valid claim for each address of a domain. The later anchor list wins, then the older claim, then
-/// the lower node ID.
+/// Returns the winning valid claim for each address of a domain. The later anchor list wins, then the newer claim: an
+/// absent host cannot withdraw a claim that another has taken over.
 ///
 /// `may_have` tells whether an endpoint can have an address in a network. Claims that fail it are ignored, so they
 /// cannot displace the real holder.
@@ -39,7 +38,7 @@ pub(crate) fn winning_claims(
     let mut held: BTreeMap<(NetworkName, IpAddr), VerifiedClaim> = BTreeMap::new();
     for (place, claim) in facts.iter().filter_map(|fact| read(domain, fact, may_have, verify)) {
         let best = held.entry(place).or_insert_with(|| claim.clone());
-        if (Reverse(claim.anchor_list), &claim) < (Reverse(best.anchor_list), &*best) {
+        if (claim.anchor_list, &claim) > (best.anchor_list, &*best) {
             *best = claim;
         }
     }
@@ -216,10 +215,11 @@ mod tests {
         objects.push(object(
             "{kind: Endpoint, domain: red, name: former, spec: {network: lan}}",
         ));
-        assert_eq!(of_web(&objects), 0, "the older claim wins");
-        let unreadable = objects.last_mut().unwrap().body.as_mut().unwrap();
-        unreadable.version = u16::MAX;
-        assert_eq!(of_web(&objects), 0, "an undecodable endpoint keeps its claim");
+        assert_eq!(
+            of_web(&objects),
+            1,
+            "the former holder is recreated, but its claim is older"
+        );
     }
 
     /// A node that was once the only anchor can still sign claims under that old anchor list, with any timestamp.
@@ -241,9 +241,6 @@ mod tests {
                 .is_empty()
         };
         assert!(has("web", 1) && !has("thief", 1));
-        assert!(
-            has("thief", 7) && !has("web", 7),
-            "same anchor list: the older claim wins"
-        );
+        assert!(has("thief", 8) && !has("web", 8), "the older claim has the later list");
     }
 }

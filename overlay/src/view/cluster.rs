@@ -28,7 +28,7 @@ pub struct Cluster {
     /// Hosts that published another host's tunnel address, with that address and its owner. They are not in `hosts`.
     pub clashes: BTreeMap<NodeId, (IpAddr, NodeId)>,
     pub names: BTreeMap<NodeId, Label>,
-    /// The network that owns each VNI.
+    /// The network that owns each VNI. Views need only the VNIs that several networks have.
     pub vnis: Owners,
     /// Tunnel and advertised addresses of all nodes.
     pub addresses: Arc<BTreeSet<IpAddr>>,
@@ -54,7 +54,7 @@ impl Cluster {
                 .flatten()
                 .collect(),
         );
-        let gateway_conflicts = edge::conflicts(&intents);
+        let gateway_conflicts = edge::conflicts(intents.iter().filter_map(|it| edge::gateway(it)));
         let (hosts, clashes) = resolve_vteps(system, verify);
         let vnis = Owners::of(intents.into_iter().filter_map(owner));
         Self {
@@ -164,7 +164,7 @@ fn vtep(fact: &Fact) -> Option<(Stamp, NodeId, Vtep)> {
     Some((fact.stamp, fact.origin, Vtep::decode(fact.body.as_ref()?).ok()?))
 }
 
-fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
+pub(super) fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
     let Scope::Domain(domain) = &intent.scope else {
         return None;
     };

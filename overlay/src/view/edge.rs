@@ -1,6 +1,7 @@
 //! A domain's edge as read from the replica: gateways, floating IPs and load balancers, and the hosts' facts about
 //! them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -18,7 +19,7 @@ use crate::object::age::acquired_at;
 use crate::object::{FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Spec};
 use crate::types::hash::Hash;
 use crate::types::name::{DomainName, EndpointName};
-use crate::types::prefix::overlap;
+use crate::types::prefix_index::PrefixIndex;
 
 /// The first cluster version with these kinds and facts.
 pub const SINCE: u16 = 5;
@@ -84,6 +85,16 @@ impl EdgeView {
             self.blocks.insert(endpoint, (rank, blocks));
         }
         Some(())
+    }
+
+    /// Leaves each block only in the newest list that has it. An absent host cannot withdraw its list, even if the
+    /// blocks have been taken over.
+    pub fn drop_superseded_blocks(&mut self) {
+        let (mut newest_first, mut taken) = (Vec::from_iter(self.blocks.values_mut()), BTreeSet::new());
+        newest_first.sort_by_key(|(rank, _)| Reverse(*rank));
+        for (_, blocks) in newest_first {
+            blocks.0.retain(|it| taken.insert((it.address, it.first, it.size)));
+        }
     }
 
     /// The blocks of all endpoints.
@@ -199,26 +210,31 @@ fn blocks_per_address(gateway: &GatewaySpec) -> u16 {
     (u16::MAX - FIRST_PORT + 1) / gateway.block_size()
 }
 
-/// The gateways that lose an external address to an older one.
-pub(super) fn conflicts(intents: &[&Intent]) -> BTreeMap<(DomainName, Label), ExternalOwner> {
-    let gateway = |intent: &&Intent| match (&intent.scope, Kind::of_key(&intent.key)?) {
-        (Scope::Domain(domain), (Kind::Gateway, name)) => match Spec::decode(Kind::Gateway, intent.body.as_ref()?) {
-            Ok(Spec::Gateway(spec)) => Some(((acquired_at(intent), domain.clone(), name), spec)),
-            _ => None,
-        },
-        _ => None,
+/// A gateway's age, domain and name, and its external prefixes.
+pub(super) type GatewayPrefixes = ((Stamp, DomainName, Label), Vec<IpNet>);
+
+pub(super) fn gateway(intent: &Intent) -> Option<GatewayPrefixes> {
+    let (Scope::Domain(domain), (Kind::Gateway, name)) = (&intent.scope, Kind::of_key(&intent.key)?) else {
+        return None;
     };
-    let (mut owners, mut conflicts) = (Vec::<ExternalOwner>::new(), BTreeMap::new());
-    for ((_, domain, name), spec) in intents.iter().filter_map(gateway).collect::<BTreeMap<_, _>>() {
-        match owners
-            .iter()
-            .find(|(theirs, ..)| spec.external_prefixes().any(|(_, own)| overlap(own, *theirs)))
-        {
-            Some(owner) => drop(conflicts.insert((domain, name), owner.clone())),
-            None => owners.extend(
-                spec.external_prefixes()
-                    .map(|(_, own)| (own, domain.clone(), name.clone())),
-            ),
+    let Ok(Spec::Gateway(spec)) = Spec::decode(Kind::Gateway, intent.body.as_ref()?) else {
+        return None;
+    };
+    let prefixes = spec.external_prefixes().map(|(_, prefix)| prefix).collect();
+    Some(((acquired_at(intent), domain.clone(), name), prefixes))
+}
+
+/// The gateways that lose an external address to an older one.
+pub(super) fn conflicts(
+    gateways: impl Iterator<Item = GatewayPrefixes>,
+) -> BTreeMap<(DomainName, Label), ExternalOwner> {
+    let (mut owners, mut conflicts) = (PrefixIndex::<(Stamp, DomainName, Label)>::default(), BTreeMap::new());
+    for (gateway, prefixes) in BTreeMap::from_iter(gateways) {
+        let overlaps = prefixes.iter().flat_map(|it| owners.overlapping(*it));
+        let oldest = overlaps.min_by_key(|(_, owner)| *owner);
+        match oldest.map(|(prefix, (_, domain, name))| (prefix, domain.clone(), name.clone())) {
+            Some(owner) => drop(conflicts.insert((gateway.1, gateway.2), owner)),
+            None => prefixes.iter().for_each(|it| owners.set(*it, gateway.clone(), true)),
         }
     }
     conflicts

@@ -61,6 +61,8 @@ fact_kinds! {
     TunnelClaim: Host,
     /// [`super::edge::Drained`].
     Drained: Host,
+    /// The node writes objects through etcd. The fact has no content.
+    EtcdStore: Host,
     /// [`super::fact::Attachment`] or [`super::fact::Detachment`].
     Attachment: Endpoint,
     /// [`super::workload::Standby`].

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod edge;
 pub mod fact;
 mod fact_kind;
+pub mod ownership;
 pub mod vni;
 pub mod workload;
 
@@ -166,6 +167,7 @@ impl View {
             view.read_workload_fact(fact, cluster);
             view.edge.read_fact(fact);
         }
+        view.edge.drop_superseded_blocks();
         let may_have = |endpoint: &_, network: &_| claims::is_in_network(&view, endpoint, network);
         let held = claims::winning_claims(domain, &facts, &may_have, verify);
         claims::assign(&mut view, held);

@@ -2,10 +2,9 @@
 //!
 //! If two networks have the same VNI, the older one keeps it.
 
-use std::collections::BTreeMap;
-
 use membership::hlc::Stamp;
 use membership::id::Label;
+use rpds::RedBlackTreeMapSync;
 
 use crate::types::hash::Hash;
 use crate::types::name::{DomainName, NetworkName, Vni};
@@ -19,9 +18,9 @@ pub struct Owner {
     pub network: NetworkName,
 }
 
-/// The owner of every VNI in use.
+/// The networks that have each VNI, the owner first. It is cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Owners(BTreeMap<Vni, Owner>);
+pub struct Owners(RedBlackTreeMapSync<Vni, Vec<Owner>>);
 
 impl Owners {
     /// Resolves ownership among the networks of all domains: the older timestamp wins, then the lower (domain,
@@ -36,15 +35,28 @@ impl Owners {
 
     /// Adds a network.
     pub fn insert(&mut self, vni: Vni, owner: Owner) {
-        let strongest = self.0.entry(vni).or_insert_with(|| owner.clone());
-        if owner < *strongest {
-            *strongest = owner;
+        let mut all = self.all(vni).to_vec();
+        all.insert(all.partition_point(|it| *it < owner), owner);
+        self.0.insert_mut(vni, all);
+    }
+
+    /// Removes a network.
+    pub(crate) fn remove(&mut self, vni: Vni, domain: &Label, network: &Label) {
+        let mut all = self.all(vni).to_vec();
+        all.retain(|it| (&it.domain, &it.network) != (domain, network));
+        match all.is_empty() {
+            true => drop(self.0.remove_mut(&vni)),
+            false => self.0.insert_mut(vni, all),
         }
     }
 
     #[must_use]
     pub fn get(&self, vni: Vni) -> Option<&Owner> {
-        self.0.get(&vni)
+        self.all(vni).first()
+    }
+
+    pub(crate) fn all(&self, vni: Vni) -> &[Owner] {
+        self.0.get(&vni).map_or(&[], Vec::as_slice)
     }
 
     /// The owner of a VNI, unless it is the given network.

@@ -11,10 +11,12 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use membership::id::Label;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api::BODY_MAX;
 use crate::api::backend::Author;
+use crate::api::disconnect::CLIENT_GONE;
 use crate::api::types::error::{ApiError, Code};
 use crate::shares::Semaphores;
 
@@ -88,11 +90,13 @@ pub(super) async fn enforce(State(limits): State<Arc<RequestLimits>>, request: R
         drop(permits);
         response
     };
-    // A write runs to completion even if its client disconnects, so that it is never left half done.
+    // A write has its own task, so that a disconnect never leaves it half done.
+    let gone = CancellationToken::new();
+    let _on_disconnect = gone.clone().drop_guard();
     let response = async {
         match read_only {
             true => Ok(answered.await),
-            false => limits.running_writes.spawn(answered).await,
+            false => limits.running_writes.spawn(CLIENT_GONE.scope(gone, answered)).await,
         }
     };
     match timeout(REQUEST_TIMEOUT, response).await {

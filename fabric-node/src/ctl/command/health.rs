@@ -9,7 +9,7 @@ use crate::exit::Exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Alarms that mean this node cannot forward or accept changes. The others are advisory or concern other nodes.
+/// Alarms that mean this node cannot forward or accept changes. The others are advisory, or concern other nodes or etcd.
 const BLOCKING_ALARMS: [&str; 8] = [
     "certificate-expired",
     "clock-off",

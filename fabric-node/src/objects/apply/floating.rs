@@ -1,7 +1,7 @@
 //! Keeps two nodes from choosing the same address for different floating IPs.
 //!
 //! The node claims each chosen address from the anchors. No fact refers to the claim, so `address_release` frees it
-//! once all members have the FloatingIP. Without a quorum, the write goes ahead and a collision becomes a condition.
+//! once the domain's hosts have the FloatingIP. Without a quorum, the write goes ahead and a collision becomes a condition.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

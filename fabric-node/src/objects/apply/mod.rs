@@ -15,19 +15,22 @@ use membership::service::Mark;
 use overlay::admission::{Change, Outcome, admit};
 use overlay::catalogue::Catalogue;
 use overlay::manifest::Document;
-use overlay::object::{Object, Spec};
+use overlay::object::{NetworkSpec, Object, Spec};
 use serde_json::json;
 use tokio::time::Instant;
 
 use self::plan::{Plan, Pruned};
 use super::blocking;
 use super::store::ObjectStore;
+use super::writer::ObjectWriter;
 use super::{privilege, replicas, version};
 use crate::api::backend::Author;
+use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
 use crate::display::title;
+use crate::etcd_store::Resource;
 use crate::rpc;
 
 /// Timeout for all nodes to apply the change, if the request sets `wait`.
@@ -66,7 +69,9 @@ pub(crate) async fn apply(
     documents
         .iter()
         .try_for_each(|it| author.check(it.object.domain.as_str(), true))?;
-    let (mut plans, locks) = plan(store, author, &documents, &request).await.map_err(located)?;
+    let writer = writer(store, &documents, &request).await?;
+    let planned = unless_client_leaves(plan(store, author, &documents, &request)).await?;
+    let (mut plans, locks) = planned.map_err(located)?;
     request.manifests = Vec::new();
     let guarded = write::guarded(&plans, &documents, asked);
     let expected = version::check(store, &guarded)?;
@@ -91,7 +96,7 @@ pub(crate) async fn apply(
         ));
     }
     let marks = write::write(
-        store,
+        (store, &writer),
         &store.views.author(author),
         &mut plans,
         (&guarded, expected),
@@ -106,10 +111,12 @@ pub(crate) async fn apply(
             ..report(store, plans, false)
         },
     );
-    drop(locks);
-    applied.replicated = replicas::wait(&store.views, &marks, replicas).await;
+    drop((locks, writer));
+    applied.replicated = unless_client_leaves(replicas::wait(&store.views, &marks, replicas)).await?;
     if request.wait {
-        let programmed = applied.programmed.insert(wait(store, &marks).await);
+        let programmed = applied
+            .programmed
+            .insert(unless_client_leaves(wait(store, &marks)).await?);
         if !programmed.unreachable.is_empty() {
             applied.warnings.push(format!(
                 "not reached: {}; they apply it when they are back",
@@ -118,6 +125,24 @@ pub(crate) async fn apply(
         }
     }
     Ok((applied, DryRunWrites::new()))
+}
+
+async fn writer<'a>(
+    store: &'a ObjectStore,
+    documents: &[Document],
+    request: &Apply,
+) -> Result<ObjectWriter<'a>, ApiError> {
+    let is_hosted = |it: &Object| store.is_hosted(&it.scope(), &it.key(), Some(&it.spec));
+    if request.dry_run || matches!(documents, [only] if !request.prune && is_hosted(&only.object)) {
+        return Ok(store.local_writer());
+    }
+    let mut resources = BTreeSet::from_iter(documents.iter().map(|it| Resource::Domain(it.object.domain.clone())));
+    let is_cluster_wide =
+        |spec: &Spec| matches!(spec, Spec::Gateway(_) | Spec::Network(NetworkSpec { vni: Some(_), .. }));
+    if documents.iter().any(|it| is_cluster_wide(&it.object.spec)) {
+        resources.insert(Resource::VnisAndExternalAddresses);
+    }
+    store.writer(resources).await
 }
 
 async fn plan<'a>(

@@ -120,16 +120,17 @@ impl Plan {
     /// Warns of addresses that were written with another prefix length than their subnet's.
     pub(super) fn prefix_warnings(&self, documents: &[Document]) -> Vec<String> {
         let given = self.changes.iter().filter_map(|it| match &it.object.spec {
-            Spec::Network(spec) => Some(spec),
+            Spec::Network(spec) => Some((&it.object.name, spec)),
             _ => None,
         });
-        let networks: Vec<_> = given
-            .chain(self.before.networks.values().map(|(spec, _)| spec))
-            .collect();
-        let mut warnings = Vec::new();
+        let stored = self.before.networks.iter().map(|(name, (spec, _))| (name, spec));
+        let (networks, mut warnings) = (BTreeMap::from_iter(stored.chain(given)), Vec::new());
         for change in &self.changes {
             for written in documents.get(change.index).iter().flat_map(|it| &it.prefix_lengths) {
-                let subnet = networks.iter().find_map(|it| it.subnet_of(written.addr()));
+                let subnet = match &change.object.spec {
+                    Spec::Endpoint(spec) => networks.get(&spec.network).and_then(|it| it.subnet_of(written.addr())),
+                    _ => networks.values().find_map(|it| it.subnet_of(written.addr())),
+                };
                 warnings.extend(subnet.filter(|it| it.net() != written.trunc()).map(|subnet| {
                     format!(
                         "{}: the prefix length of {written} is ignored, because its subnet is {subnet}",

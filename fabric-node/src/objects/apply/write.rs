@@ -1,9 +1,12 @@
 //! Writes the batches of an apply.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use membership::id::Scope;
-use membership::record::BATCH_RECORDS_MAX;
+use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::{ExpectedVersions, IntentWrite, Mark};
 use overlay::admission::Outcome;
 use overlay::manifest::Document;
@@ -13,8 +16,13 @@ use super::request::location;
 use crate::api::types::Progress;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::Precondition;
+use crate::etcd_store::WriteFailure;
 use crate::objects::store::ObjectStore;
 use crate::objects::version::{self, Guarded};
+use crate::objects::writer::ObjectWriter;
+
+/// Domains that are written at the same time share their disk syncs.
+const CONCURRENT_DOMAINS: usize = 64;
 
 /// The objects whose preconditions must hold. Those already in the requested state are exempt, as RFC 9110 section
 /// 13.1.1 lets a repeated request succeed.
@@ -38,73 +46,110 @@ pub(super) fn guarded(plans: &[Plan], documents: &[Document], asked: Vec<(usize,
         .collect()
 }
 
-/// Writes all batches, and returns identifiers of the writes, so that the caller can wait for their replication.
+/// Writes all batches, and returns identifiers of the writes, so that the caller can wait for their replication. After
+/// a failure, only the domains that have begun are completed.
 pub(super) async fn write(
-    store: &ObjectStore,
+    (store, writer): (&ObjectStore, &ObjectWriter<'_>),
     author: &str,
     plans: &mut [Plan],
     (guarded, preconditions): (&[Guarded], Vec<ExpectedVersions>),
     id: Option<u32>,
 ) -> Result<Vec<Mark>, ApiError> {
-    let mut preconditions: BTreeMap<_, _> = guarded
-        .iter()
-        .map(|it| (it.scope.clone(), it.key.clone()))
-        .zip(preconditions)
-        .collect();
-    let total = plans.iter().flat_map(|it| &it.order.batches).map(Vec::len).sum();
-    let (mut progress, mut marks) = (Progress { written: 0, total }, Vec::new());
-    for Plan {
-        domain, changes, order, ..
-    } in plans
-    {
-        let (scope, before) = (Scope::Domain(domain.clone()), progress.written);
-        // The caller must wait for unchanged objects too: they may have just been written and not yet replicated. One
-        // record stands for its whole batch, so a sample is enough.
-        let mut keys: BTreeSet<_> = changes
-            .iter()
-            .rev()
-            .step_by(changes.len() / BATCH_RECORDS_MAX + 1)
-            .map(|it| it.object.key())
-            .collect();
-        for batch in std::mem::take(&mut order.batches) {
-            let (count, preconditions) = (
-                batch.len(),
-                batch
-                    .iter()
-                    .filter_map(|(key, _)| preconditions.remove(&(scope.clone(), key.clone())))
-                    .collect(),
-            );
-            keys.extend(batch.last().map(|(key, _)| key.clone()));
-            let writes = batch
-                .into_iter()
-                .map(|(key, body)| IntentWrite {
-                    body: body.map(|it| version::inherit_age(store, &scope, &key, it)),
-                    key,
-                })
-                .collect();
-            let written = store
-                .membership
-                .write_intent_if(scope.clone(), author, writes, preconditions)
-                .await;
-            written.map_err(|error| with_progress(version::write_error(store, error, guarded), &scope, progress))?;
-            progress.written += count;
-            store.progress.set(id, Some(progress));
-        }
-        if progress.written > before {
-            tracing::info!(%author, %domain, objects = progress.written - before, "applied");
-        }
-        marks.push(store.views.versions(&scope, keys));
-    }
-    Ok(marks)
-}
-
-fn with_progress(error: ApiError, domain: &Scope, Progress { written, total }: Progress) -> ApiError {
-    let state = match written {
-        0 => "nothing was changed".to_owned(),
-        _ => format!("{written} of {total} changes were written; repeat the apply to complete it"),
+    let keys = guarded.iter().map(|it| (it.scope.clone(), it.key.clone()));
+    let apply = Apply {
+        store,
+        writer,
+        author,
+        preconditions: keys.zip(preconditions).collect(),
+        id,
+        total: plans.iter().flat_map(|it| &it.order.batches).map(Vec::len).sum(),
+        written: AtomicUsize::new(0),
     };
-    ApiError {
+    let (mut marks, mut failure, mut waiting) = (Vec::new(), None, plans.iter_mut());
+    let mut running = FuturesUnordered::new();
+    loop {
+        while failure.is_none()
+            && running.len() < CONCURRENT_DOMAINS
+            && let Some(plan) = waiting.next()
+        {
+            running.push(apply.write_domain(plan));
+        }
+        match running.next().await {
+            Some(Ok(mark)) => marks.push(mark),
+            Some(Err(error)) => failure = failure.or(Some(error)),
+            None => break,
+        }
+    }
+    let Some((domain, error)) = failure else {
+        return Ok(marks);
+    };
+    let state = match (apply.written.load(Ordering::Relaxed), &error) {
+        (_, WriteFailure::Uncertain(_)) => "repeat the apply to complete it".to_owned(),
+        (0, _) => "nothing was changed".to_owned(),
+        (written, _) => format!(
+            "{written} of {} changes were written; repeat the apply to complete it",
+            apply.total
+        ),
+    };
+    let error = version::write_error(store, error, guarded);
+    Err(ApiError {
         message: format!("domain {domain}: {}; {state}", error.message),
         ..error
+    })
+}
+
+/// What the domains of one apply share.
+struct Apply<'a> {
+    store: &'a ObjectStore,
+    writer: &'a ObjectWriter<'a>,
+    author: &'a str,
+    preconditions: BTreeMap<(Scope, Key), ExpectedVersions>,
+    /// The ID under which the progress is reported.
+    id: Option<u32>,
+    total: usize,
+    written: AtomicUsize,
+}
+
+impl Apply<'_> {
+    async fn write_domain(&self, plan: &mut Plan) -> Result<Mark, (Scope, WriteFailure)> {
+        let (
+            Self {
+                store, author, total, ..
+            },
+            mut objects,
+        ) = (self, 0);
+        let scope = Scope::Domain(plan.domain.clone());
+        // The caller must wait for unchanged objects too: they may have just been written and not yet replicated. One
+        // record stands for its whole batch, so a sample is enough.
+        let sample = plan
+            .changes
+            .iter()
+            .rev()
+            .step_by(plan.changes.len() / BATCH_RECORDS_MAX + 1);
+        let mut keys = BTreeSet::from_iter(sample.map(|it| it.object.key()));
+        for batch in std::mem::take(&mut plan.order.batches) {
+            let precondition = |key: &Key| self.preconditions.get(&(scope.clone(), key.clone())).cloned();
+            let (count, preconditions) = (
+                batch.len(),
+                batch.iter().filter_map(|(key, _)| precondition(key)).collect(),
+            );
+            keys.extend(batch.last().map(|(key, _)| key.clone()));
+            let writes = batch.into_iter().map(|(key, body)| IntentWrite {
+                body: body.map(|it| version::inherit_age(store, &scope, &key, it)),
+                key,
+            });
+            let result = self
+                .writer
+                .write(scope.clone(), author, writes.collect(), preconditions)
+                .await;
+            result.map_err(|error| (scope.clone(), error))?;
+            objects += count;
+            let written = self.written.fetch_add(count, Ordering::Relaxed) + count;
+            store.progress.set(self.id, Some(Progress { written, total: *total }));
+        }
+        if objects > 0 {
+            tracing::info!(%author, domain = %plan.domain, objects, "applied");
+        }
+        Ok(store.views.versions(&scope, keys))
     }
 }

@@ -184,10 +184,18 @@ impl ClusterConfig {
         Self { wire, ..self }
     }
 
-    /// Whether another node should automatically become an anchor.
+    /// Whether the anchor list has yet to reach its default size for the first time.
     #[must_use]
     pub fn wants_more_anchors(&self) -> bool {
         !self.grown && self.anchors.len() < DEFAULT_ANCHORS
+    }
+
+    /// Whether the retained anchor lists show an operator's choice: more anchors than the default, or a member that
+    /// was dropped from the list.
+    pub(crate) fn has_chosen_anchors(&self) -> bool {
+        let mut former = self.lists.iter().flat_map(|list| &list.nodes);
+        self.lists.iter().any(|list| list.nodes.len() > DEFAULT_ANCHORS)
+            || former.any(|node| self.anchor(*node).is_none() && !self.removed.contains_key(node))
     }
 
     /// The retained anchor lists, the current one last.

@@ -8,12 +8,12 @@ mod group_commit;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{OriginFacts, missing, rank, sum, withdrawn_below_floor};
-use super::{Change, FACT_BYTES_MAX, FACTS_MAX, Replica, Siblings, VERSION_BYTES_MAX, VERSIONS_MAX, gc};
+use super::{Change, FACT_BYTES_MAX, FACTS_MAX, Replica, Siblings, VERSION_BYTES_MAX, VERSIONS_MAX, gc, hosted};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, BatchError, FactBatch};
 use crate::record::hlc::Stamp;
 use crate::record::signed::{Signed, SignedError, Signer};
-use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact, Head, Key, VersionVector};
+use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact, Head, Intent, Key, VersionVector};
 
 pub use self::group_commit::GroupCommit;
 pub use crate::compat::replica_writer::*;
@@ -297,6 +297,37 @@ pub fn intents(
     GroupCommit::default().intents(replica, signer, scope, author, writes, stamp)
 }
 
+/// Turns the write of an object that this node hosts into the write of the fact that carries it.
+pub(crate) fn hosted(
+    replica: &Replica,
+    signer: &dyn Signer,
+    scope: &Scope,
+    author: &str,
+    Write { key, body }: Write,
+    stamp: Stamp,
+) -> Result<Write, AuthorError> {
+    let (writer, fact) = (signer.id(), hosted::fact_key(&key));
+    if body.is_none() {
+        return Ok(Write { key: fact, body });
+    }
+    let previous = replica.hosted(scope, &key).map(|it| it.visible().dot);
+    let counter = stamp.millis.max(previous.map_or(0, |it| it.counter)).saturating_add(1);
+    let intent = Intent {
+        scope: scope.clone(),
+        key: key.clone(),
+        dot: Dot { writer, counter },
+        context: VersionVector(previous.map(|it| (it.writer, it.counter)).into_iter().collect()),
+        stamp,
+        author: author.into(),
+        body,
+    };
+    let version = Signed::sign(intent, signer).map_err(|error| AuthorError::Record(key, error))?;
+    Ok(Write {
+        key: fact,
+        body: Some(hosted::fact_body(&version)),
+    })
+}
+
 /// The highest write counter that this node has used in `scope`. A counter that other versions merely claim to have
 /// seen is ignored if it is far ahead of the clock, since a forged one could exhaust the counter's range.
 pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, stamp: Stamp) -> u64 {
@@ -305,7 +336,7 @@ pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, sta
     if seen <= stamp.millis.saturating_add(COUNTER_LEAD_MAX_MILLIS) {
         return seen.max(promised);
     }
-    let held = replica.intents(scope).flat_map(|(_, siblings)| siblings.all());
+    let held = replica.shared_intents(scope).flat_map(|(_, siblings)| siblings.all());
     let own = held.map(|version| version.dot).filter(|dot| dot.writer == writer);
     own.map(|dot| dot.counter).max().unwrap_or_default().max(promised)
 }
@@ -315,7 +346,7 @@ pub(crate) fn last_counter(replica: &Replica, scope: &Scope, writer: NodeId, sta
 /// all members have confirmed, because peers may still store a deletion that was garbage-collected here.
 fn context(replica: &Replica, scope: &Scope, key: &Key, dot: Dot) -> VersionVector {
     let mut context = VersionVector::default();
-    let held = replica.intent(scope, key);
+    let held = replica.shared_intent(scope, key);
     if held.is_none_or(|held| held.all().all(|version| version.body.is_none())) {
         context = replica.floor(scope).cloned().unwrap_or_default();
     }

@@ -49,6 +49,12 @@ impl Membership {
         list.anchors.iter().filter(is_there).count() >= list.majority
     }
 
+    /// Whether a live member will become an anchor automatically, because the list is short and no operator chose it.
+    #[must_use]
+    pub fn lacks_anchors(&self) -> bool {
+        self.0.state.roster().lacks_anchors()
+    }
+
     /// Promotes a member, given by ID or name, to an anchor. Must be called on an anchor.
     pub async fn add_anchor(&self, who: &str) -> Result<NodeId, ConfigChangeError> {
         add(&self.0.state, &self.0.mesh, who).await

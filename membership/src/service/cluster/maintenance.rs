@@ -111,13 +111,11 @@ impl Maintenance {
         }
     }
 
-    /// Promotes the first three nodes that joined to anchors. A two-node cluster keeps one anchor, because two anchors
-    /// would not tolerate a failure either.
+    /// Promotes live members until there are three anchors, also after one was removed. A two-node cluster keeps one
+    /// anchor, because two would not tolerate a failure either.
     async fn grow_anchor_list(&mut self, state: &Arc<State>, mesh: &Mesh) {
-        if !state.roster().config().wants_more_anchors()
-            || handover::granting_list(state).is_none()
-            || !is_first_reachable_anchor(state, mesh)
-        {
+        let lacks_anchors = state.roster().lacks_anchors();
+        if !lacks_anchors || handover::granting_list(state).is_none() || !is_first_reachable_anchor(state, mesh) {
             return;
         }
         if self.grow_cooldown > 0 {
@@ -129,7 +127,7 @@ impl Maintenance {
             let roster = state.roster();
             (roster.config().anchors().len(), roster.anchor_candidates())
         };
-        let wanted = DEFAULT_ANCHORS - anchors;
+        let wanted = DEFAULT_ANCHORS.saturating_sub(anchors);
         let mut ready = Vec::new();
         for node in candidates {
             if ready.len() < wanted && reconfigure::send_changes(state, mesh, node).await {

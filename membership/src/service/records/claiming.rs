@@ -5,6 +5,7 @@
 //! An anchor's acknowledgement becomes invalid when the anchor is removed from the cluster. A claim is *firm* once it
 //! would survive the removal of any one anchor. Until then, its holder asks for more acknowledgements.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,21 +31,39 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for the remaining anchors after a quorum has answered, so that a hung anchor delays little.
 const GRACE: Duration = Duration::from_millis(250);
 
+/// How long the anchors have to object to a stored claim.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first cluster version in which a key can be taken from its holder.
+const TAKE_OVER_SINCE: u16 = 7;
+
+/// A key to claim.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) scope: &'a Scope,
+    pub(crate) key: &'a str,
+    /// The nodes from which it may be taken.
+    pub(crate) from: &'a BTreeSet<NodeId>,
+}
+
 /// Claims a key for this node, or returns its existing claim.
-pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &str) -> Result<Claim, ClaimError> {
+pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, wanted: Wanted<'_>) -> Result<Claim, ClaimError> {
+    let Wanted { scope, key, .. } = wanted;
     if !(1..=KEY_MAX).contains(&key.len()) {
         return Err(ClaimError::Key(key.len()));
     }
     // Wait for the initial comparison with a peer, because a restored disk may hold claims that were since released.
     state.wait_for_initial_sync().await;
     let began = wallclock::monotonic();
-    if releasing::is_releasing(state, &scope, key).await {
+    if releasing::blocks_claim(state, scope, key).await {
         // The release may still be on its way to an anchor.
         let (key, holder) = (key.into(), state.id());
         return Err(ClaimError::Held { key, holder });
     }
-    if let Some(held) = load(state, &scope, key).await {
-        return Ok(collect_acknowledgements(state, mesh, held).await);
+    if let Some(held) = load(state, scope, key).await {
+        return match new_holder(state, mesh, wanted).await {
+            Some(holder) => Err(give_up(state, wanted, holder).await),
+            None => Ok(collect_acknowledgements(state, mesh, held).await),
+        };
     }
     // Record the attempt first: whatever the outcome, an anchor may grant the key and it must be released later.
     let asked = Claim {
@@ -56,7 +75,7 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
     persist(state, &asked).await;
     loop {
         let cluster = state.roster().cluster().clone();
-        let answers = ask_all(state, mesh, &cluster, &scope, key).await;
+        let answers = ask_all(state, mesh, &cluster, wanted).await;
         let claim = Claim {
             scope: scope.clone(),
             key: key.into(),
@@ -69,14 +88,8 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
         }
         // A majority of acknowledgements without a valid proof means that the anchor list changed meanwhile.
         let changed = answers.acknowledgements.len() >= cluster.anchors.majority();
-        if let Some(holder) = answers.other_holder {
-            // Release the partial claim through the normal procedure. If it were freed immediately, a delayed request
-            // could free a later claim.
-            if let Err(error) = releasing::begin_release(state, &scope, key).await {
-                state.raise_alarm("store-failed", error.to_string());
-            }
-            let key = key.into();
-            return Err(ClaimError::Held { key, holder });
+        if let Some(holder) = answers.other_holders.last() {
+            return Err(give_up(state, wanted, *holder).await);
         }
         let patience = if answers.handover_pending || changed {
             HANDOVER_DEADLINE
@@ -91,6 +104,31 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, scope: Scope, key: &s
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Releases a partial or lost claim through the normal procedure. If it were freed immediately, a delayed request could
+/// free a later claim.
+async fn give_up(state: &State, Wanted { scope, key, .. }: Wanted<'_>, holder: NodeId) -> ClaimError {
+    if let Err(error) = releasing::begin_release(state, scope, key).await {
+        state.raise_alarm("store-failed", error.to_string());
+    }
+    let key = key.into();
+    ClaimError::Held { key, holder }
+}
+
+/// The node that has taken over a key for which this node stores a proof, if a quorum of the anchors says so.
+async fn new_holder(state: &Arc<State>, mesh: &Mesh, wanted: Wanted<'_>) -> Option<NodeId> {
+    if !can_be_taken_over(state, wanted.scope) {
+        return None;
+    }
+    let cluster = state.roster().cluster().clone();
+    let answers = tokio::time::timeout(RECHECK_TIMEOUT, ask_all(state, mesh, &cluster, wanted));
+    let holders = answers.await.ok()?.other_holders;
+    holders.get(cluster.anchors.majority() - 1).copied()
+}
+
+fn can_be_taken_over(state: &State, scope: &Scope) -> bool {
+    *scope != Scope::System && state.roster().config().wire() >= TAKE_OVER_SINCE
 }
 
 /// The reachable anchors that have not acknowledged the claim. Empty if the claim is firm.
@@ -123,9 +161,12 @@ pub(crate) async fn collect_acknowledgements(state: &Arc<State>, mesh: &Mesh, he
     if asked.anchors.nodes.is_empty() {
         return held;
     }
-    let further = ask_all(state, mesh, &asked, &held.scope, &held.key)
-        .await
-        .acknowledgements;
+    let wanted = Wanted {
+        scope: &held.scope,
+        key: &held.key,
+        from: &BTreeSet::new(),
+    };
+    let further = ask_all(state, mesh, &asked, wanted).await.acknowledgements;
     let better = held.with_acknowledgements(&cluster.anchors, further);
     if better == held || !has_valid_proof(state, &better) {
         return held;
@@ -135,12 +176,10 @@ pub(crate) async fn collect_acknowledgements(state: &Arc<State>, mesh: &Mesh, he
 }
 
 /// Asks the anchors in parallel. Returns shortly after a quorum has granted the key, or when all have answered.
-async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Scope, key: &str) -> Answers {
+async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, wanted: Wanted<'_>) -> Answers {
     let anchors = &cluster.anchors;
     let asked = anchors.nodes.iter();
-    let mut asked: FuturesUnordered<_> = asked
-        .map(|anchor| ask(state, mesh, cluster, *anchor, scope, key))
-        .collect();
+    let mut asked: FuturesUnordered<_> = asked.map(|anchor| ask(state, mesh, cluster, *anchor, wanted)).collect();
     let mut answers = Answers::default();
     while answers.acknowledgements.len() < anchors.majority() {
         let Some(answer) = asked.next().await else {
@@ -160,7 +199,8 @@ async fn ask_all(state: &Arc<State>, mesh: &Mesh, cluster: &Cluster, scope: &Sco
 #[derive(Debug, Default)]
 struct Answers {
     acknowledgements: Vec<Acknowledgement>,
-    other_holder: Option<NodeId>,
+    /// The holder that each refusing anchor named.
+    other_holders: Vec<NodeId>,
     /// An anchor is still completing its ledger handover.
     handover_pending: bool,
 }
@@ -175,7 +215,7 @@ impl Answers {
     fn add(&mut self, reply: AnchorReply) {
         match reply {
             AnchorReply::Claimed(Claimed::Given(word)) => self.acknowledgements.push(word),
-            AnchorReply::Claimed(Claimed::Held(holder)) => self.other_holder = Some(holder),
+            AnchorReply::Claimed(Claimed::Held(holder)) => self.other_holders.push(holder),
             AnchorReply::HandoverPending => self.handover_pending = true,
             AnchorReply::NoReply => {}
         }
@@ -187,17 +227,16 @@ async fn ask(
     mesh: &Mesh,
     cluster: &Cluster,
     anchor: NodeId,
-    scope: &Scope,
-    key: &str,
+    Wanted { scope, key, from }: Wanted<'_>,
 ) -> AnchorReply {
-    let claimed = if anchor == state.id() {
-        rpc::claim(state, anchor, scope.clone(), key.to_owned()).await
-    } else {
-        let request = Request::Claim {
-            scope: scope.clone(),
-            key: key.to_owned(),
-        };
-        rpc::ask(mesh, anchor, &request).await
+    let from = match can_be_taken_over(state, scope) {
+        true => from.clone(),
+        false => BTreeSet::new(),
+    };
+    let claimed = match (scope.clone(), key.to_owned()) {
+        (scope, key) if anchor == state.id() => rpc::claim(state, anchor, scope, key, from).await,
+        (scope, key) if from.is_empty() => rpc::ask(mesh, anchor, &Request::Claim { scope, key }).await,
+        (scope, key) => rpc::ask(mesh, anchor, &Request::TakeOver { scope, key, from }).await,
     };
     match claimed {
         Ok(Claimed::Given(word)) if !is_valid_acknowledgement(state, cluster, anchor, &word, scope, key) => {

@@ -1,8 +1,10 @@
 //! Releases claims that this node does not use.
 //!
 //! The release is first recorded on disk. From then on, this node neither uses nor claims the key until every anchor
-//! has freed it. Otherwise a delayed release request could free a new claim.
+//! has freed it. Otherwise a delayed release request could free a new claim. If an anchor is unreachable, the release is
+//! *postponed*: it is completed when the anchor returns, unless this node has claimed the key again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -13,24 +15,45 @@ use crate::id::{NodeId, Scope};
 use crate::mesh::Mesh;
 use crate::service::rpc::{self, ANCHOR_DEADLINE, Request};
 use crate::service::shared::disk::DiskError;
-use crate::service::shared::state::State;
+use crate::service::shared::state::{State, lock};
 use crate::service::{Membership, WriteError};
+use crate::store::{Store, StoreError};
 
 /// Store table of keys whose release has begun, but which an anchor may still hold for this node.
 const RELEASING: &str = "claims-given-up";
+
+/// The postponed releases. No request for them is in flight. Entries are removed on the store's thread, which orders a
+/// new attempt against a new claim.
+pub(crate) type PostponedReleases = BTreeMap<(Scope, String), Postponed>;
+
+#[derive(Debug)]
+pub(crate) struct Postponed {
+    /// The version of the anchor list that was asked.
+    list: u64,
+    /// The anchors that have not freed the key.
+    missing: Vec<NodeId>,
+}
 
 impl Membership {
     /// The keys that this node claimed or tried to claim, except those being released.
     pub async fn keys_held(&self) -> Result<Vec<(Scope, String)>, WriteError> {
         let state = &self.0.state;
-        let given_up = keys(state, RELEASING).await?;
+        let given_up = BTreeSet::from_iter(keys(state, RELEASING).await?);
         let held = keys(state, HELD).await?.into_iter();
         Ok(held.filter(|key| !given_up.contains(key)).collect())
     }
 
-    /// The keys whose release has begun but not finished.
+    /// The keys whose release has begun but not finished, except those that only wait for unreachable anchors.
     pub async fn keys_being_released(&self) -> Result<Vec<(Scope, String)>, WriteError> {
-        Ok(keys(&self.0.state, RELEASING).await?)
+        let (state, connected) = (&self.0.state, self.0.mesh.peers());
+        let (mut keys, list) = (keys(state, RELEASING).await?, self.cluster().anchors.version);
+        let is_reachable = |anchor: &NodeId| *anchor == state.id() || connected.contains_key(anchor);
+        let postponed = lock(&state.postponed_releases);
+        keys.retain(|key| {
+            let release = postponed.get(key);
+            release.is_none_or(|it| it.list != list || it.missing.iter().any(is_reachable))
+        });
+        Ok(keys)
     }
 
     /// Begins releasing a key: this node stops using and claiming it. Other nodes can claim it only after
@@ -46,7 +69,16 @@ impl Membership {
         // Wait for the initial comparison with a peer: a restored disk may have release records for keys in use.
         state.wait_for_initial_sync().await;
         let _guard = state.release_lock.read().await;
-        if !is_releasing(state, scope, key).await {
+        let (id, shared) = ((scope.clone(), key.to_owned()), state.clone());
+        let Some(row) = row(scope, key) else { return Ok(true) };
+        let begun = state.disk.run({
+            let (id, row) = (id.clone(), row.clone());
+            move |store| {
+                lock(&shared.postponed_releases).remove(&id);
+                store.get(RELEASING, &row)
+            }
+        });
+        if begun.await?.is_none() {
             return Ok(true);
         }
         let anchors = state.roster().cluster().anchors.clone();
@@ -54,16 +86,18 @@ impl Membership {
             .nodes
             .iter()
             .map(|anchor| request_release(state, mesh, *anchor, scope, key));
-        let freed = join_all(asked).await.into_iter().all(|freed| freed);
-        if !freed {
-            return Ok(false);
-        }
+        let answers = anchors.nodes.iter().zip(join_all(asked).await);
+        let missing = Vec::from_iter(answers.filter(|(_, freed)| !freed).map(|(anchor, _)| *anchor));
         // A request from an earlier attempt may still be in flight.
         tokio::time::sleep(ANCHOR_DEADLINE).await;
         if state.roster().cluster().anchors != anchors {
             return Ok(false);
         }
-        let Some(row) = row(scope, key) else { return Ok(true) };
+        if !missing.is_empty() {
+            let list = anchors.version;
+            lock(&state.postponed_releases).insert(id, Postponed { list, missing });
+            return Ok(false);
+        }
         let forgotten = state.disk.run(move |store| {
             store.delete(HELD, &row)?;
             store.delete(RELEASING, &row)
@@ -73,10 +107,18 @@ impl Membership {
     }
 }
 
-/// Whether the key's release is in progress. Returns true if the store cannot be read.
-pub(crate) async fn is_releasing(state: &State, scope: &Scope, key: &str) -> bool {
+/// Whether a release keeps this node from claiming the key, or the store fails. A postponed release is cancelled
+/// instead.
+pub(crate) async fn blocks_claim(state: &Arc<State>, scope: &Scope, key: &str) -> bool {
     let Some(row) = row(scope, key) else { return true };
-    let found = state.disk.run(move |store| store.get(RELEASING, &row)).await;
+    let (id, shared) = ((scope.clone(), key.to_owned()), state.clone());
+    let found = state.disk.run(move |store| {
+        if lock(&shared.postponed_releases).remove(&id).is_some() {
+            discard_proof(store, &row, shared.id())?;
+        }
+        store.get(RELEASING, &row)
+    });
+    let found = found.await;
     !matches!(found, Ok(None))
 }
 
@@ -95,16 +137,18 @@ pub(crate) async fn discard_proofs(state: &State) -> Result<(), DiskError> {
     let forgotten = state.disk.run(move |store| {
         let mut rows = store.entries(HELD)?;
         rows.extend(store.entries(RELEASING)?);
-        for (row, _) in rows {
-            match unacknowledged_claim(&row, holder) {
-                Some(asked) => store.put(HELD, &row, &asked)?,
-                None => store.delete(HELD, &row)?,
-            }
-            store.delete(RELEASING, &row)?;
-        }
-        Ok(())
+        rows.iter().try_for_each(|(row, _)| discard_proof(store, row, holder))
     });
     forgotten.await
+}
+
+/// Reduces a claim to a request that the anchors have not answered, and forgets its release.
+fn discard_proof(store: &Store, row: &[u8], holder: NodeId) -> Result<(), StoreError> {
+    match unacknowledged_claim(row, holder) {
+        Some(asked) => store.put(HELD, row, &asked)?,
+        None => store.delete(HELD, row)?,
+    }
+    store.delete(RELEASING, row)
 }
 
 /// The encoded claim for a row, without acknowledgements.

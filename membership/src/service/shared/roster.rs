@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::consensus::config_change::{Chain, ClusterConfig, DecidedChange, MergeOutcome};
+use crate::consensus::config_change::{
+    Chain, ClusterConfig, ConfigAction, DEFAULT_ANCHORS, DecidedChange, MergeOutcome,
+};
 use crate::id::{Label, NodeId, Scope};
 use crate::pki::Leaf;
 use crate::record::node::{CLUSTER_KIND, Cluster, NodeRecord};
@@ -15,6 +17,9 @@ use crate::store::data_dir::Bootstrap;
 
 /// Encoding version of facts that carry configuration changes.
 const CHANGE_BODY_VERSION: u16 = 2;
+
+/// Longer than a daemon takes to restart.
+const ABSENT_AFTER: Duration = Duration::from_secs(20);
 
 /// The members of a cluster.
 #[derive(Debug)]
@@ -27,6 +32,7 @@ pub(crate) struct Roster {
     liveness: BTreeMap<NodeId, Liveness>,
     /// Whether `liveness` is reliable enough to act on.
     liveness_reliable: bool,
+    dead_since: BTreeMap<NodeId, Instant>,
 }
 
 /// The result of [`Roster::refresh`].
@@ -49,6 +55,7 @@ impl Roster {
             chain,
             liveness: BTreeMap::new(),
             liveness_reliable: true,
+            dead_since: BTreeMap::new(),
         }
     }
 
@@ -104,10 +111,20 @@ impl Roster {
     }
 
     /// Updates the peers' liveness and its reliability. Returns whether either changed.
-    pub(crate) fn set_liveness(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool) -> bool {
+    pub(crate) fn set_liveness(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool, now: Instant) -> bool {
+        let dead = liveness.iter().filter(|(_, it)| **it == Liveness::Dead);
+        let since = |node: &NodeId| self.dead_since.get(node).copied().unwrap_or(now);
+        self.dead_since = dead.map(|(node, _)| (*node, since(node))).collect();
         let changed = liveness != self.liveness || certain != self.liveness_reliable;
         (self.liveness, self.liveness_reliable) = (liveness, certain);
         changed
+    }
+
+    /// The members that have been dead for [`ABSENT_AFTER`]. Empty while liveness is unreliable.
+    pub(crate) fn absent(&self, now: Instant) -> BTreeSet<NodeId> {
+        let is_long = |since: &Instant| self.liveness_reliable && now.duration_since(*since) >= ABSENT_AFTER;
+        let absent = self.dead_since.iter().filter(|(_, since)| is_long(since));
+        absent.map(|(node, _)| *node).collect()
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {
@@ -185,6 +202,13 @@ impl Roster {
             .map(|(id, _)| *id)
     }
 
+    /// Whether anchors are added automatically: there are fewer than by default, and no operator has chosen the list.
+    pub(crate) fn lacks_anchors(&self) -> bool {
+        let is_drop = |change: &DecidedChange| matches!(change.decree.act, ConfigAction::DropAnchor(_));
+        let is_chosen = || self.config().has_chosen_anchors() || self.chain.changes().iter().any(is_drop);
+        self.config().wants_more_anchors() || self.config().anchors().len() < DEFAULT_ANCHORS && !is_chosen()
+    }
+
     /// Live members that can become anchors, oldest certificate first.
     pub(crate) fn anchor_candidates(&self) -> Vec<NodeId> {
         let let_in = |record: &NodeRecord| Leaf::parse(&record.certificate).ok().map(|leaf| leaf.not_before);
@@ -244,7 +268,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::consensus::config_change::{Ballot, ConfigAction, ConfigChange, SignedAccept};
+    use crate::consensus::config_change::{Ballot, ConfigChange, SignedAccept};
     use crate::id::ClusterId;
     use crate::record::Digest;
     use crate::record::node::Anchors;

@@ -25,9 +25,11 @@ use crate::record::Digest;
 use crate::record::batch::Batch;
 use crate::record::hlc::{Clock, Stamp};
 use crate::record::node::NodeRecord;
+use crate::record::signed::Raw;
 use crate::service::CallHandler;
 use crate::service::alarms::Events;
 use crate::service::cluster::removal::InvalidatedQueue;
+use crate::service::records::releasing::PostponedReleases;
 use crate::service::records::writing::PendingWrite;
 use crate::store::data_dir::DataDir;
 use crate::sync::{Replicator, TICK};
@@ -49,6 +51,8 @@ const SUSPEND_MAX: Duration = Duration::from_secs(60);
 pub(crate) enum Command {
     /// Merge and push these committed local batches in order, and reply once they are readable.
     Local(Vec<Batch>, oneshot::Sender<()>),
+    /// Merge these versions from an external store, and reply once they are readable.
+    Stored(Scope, Vec<Raw>, oneshot::Sender<()>),
     /// Refresh the member list after a configuration change.
     RefreshMembers,
 }
@@ -71,6 +75,8 @@ pub(crate) struct State {
     /// Read-locked while freeing keys, write-locked while discarding the claim state of a restored disk, whose release
     /// records may cover keys in use.
     pub(crate) release_lock: tokio::sync::RwLock<()>,
+    /// Releases that only wait for unreachable anchors.
+    pub(crate) postponed_releases: Mutex<PostponedReleases>,
     pub(crate) changes: broadcast::Sender<Scope>,
     pub(crate) members_changed: watch::Sender<u64>,
     pub(crate) credentials_changed: watch::Sender<u64>,
@@ -196,6 +202,7 @@ impl State {
             proposal_lock: tokio::sync::Mutex::new(()),
             write_queue: wishes,
             release_lock: tokio::sync::RwLock::new(()),
+            postponed_releases: Mutex::default(),
             changes: broadcast::Sender::new(CHANGES_CAPACITY),
             members_changed: watch::Sender::new(0),
             credentials_changed: watch::Sender::new(0),

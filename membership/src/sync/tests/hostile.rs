@@ -143,7 +143,7 @@ fn sign_unchecked(
 fn scopes_are_bounded() {
     let mut stage = Harness::new();
     let mut refused = 0;
-    for n in 0..10_050 {
+    for n in 0..50_050 {
         let made = writer::facts(
             &Replica::default(),
             &stage.attacker,
@@ -156,7 +156,7 @@ fn scopes_are_bounded() {
         };
         refused += usize::from(refusal(stage.receive(&Message::Push(RawBatch::Facts(batch.to_raw())))).is_some());
     }
-    assert_eq!((stage.honest.replica().scopes().count(), refused), (10_000, 51));
+    assert_eq!((stage.honest.replica().scopes().count(), refused), (50_000, 51));
 }
 
 #[test]

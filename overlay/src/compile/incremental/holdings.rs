@@ -1,4 +1,4 @@
-//! Indexes endpoints by the exclusive resources (MAC and IP addresses) that they hold or request. Resources are stored
+//! Indexes endpoints by the exclusive resources (addresses and port blocks) that they hold or request. Resources are stored
 //! as hashes. A collision only causes extra endpoints to be recompiled.
 
 use std::collections::hash_map::DefaultHasher;
@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 
-use membership::record::{Intent, Key};
+use membership::record::{Fact, Intent, Key};
 
 use super::Records;
 use crate::object::{EndpointSpec, Kind, Spec};
 use crate::types::name::{EndpointName, NetworkName};
 use crate::view::claims;
-use crate::view::fact::Content as _;
+use crate::view::edge::PortBlocks;
+use crate::view::fact::{Content as _, FactKind};
 use crate::view::workload::Learned;
 
 /// The hash of an exclusive resource in a network.
@@ -25,6 +26,7 @@ enum ResourceKind {
     Address(IpAddr),
     /// Prefixes nest, so all endpoints of a network that may share addresses are compiled together.
     Shared,
+    PortBlock(IpAddr, u16),
 }
 
 impl Resource {
@@ -77,6 +79,13 @@ impl EndpointResources {
     pub(super) fn add_claim(&mut self, key: &Key) {
         self.resources.extend(claimed_resource(key));
         self.claims.insert(key.clone());
+    }
+
+    /// Adds the SNAT port blocks that a fact lists for the endpoint.
+    pub(super) fn add_port_blocks(&mut self, fact: &Fact) {
+        let blocks = fact.body.iter().flat_map(PortBlocks::decode).flat_map(|it| it.0);
+        self.resources
+            .extend(blocks.map(|it| Resource::of("", ResourceKind::PortBlock(it.address, it.first))));
     }
 
     fn is_empty(&self) -> bool {
@@ -142,6 +151,10 @@ impl Holdings {
         for fact in records.facts() {
             if let Some(name) = claims::claimant(fact) {
                 all.entry(name).or_default().add_claim(&fact.key);
+            } else if FactKind::PortBlocks.matches(&fact.key)
+                && let Ok(name) = fact.key.name.parse()
+            {
+                all.entry(name).or_default().add_port_blocks(fact);
             }
         }
         let mut holdings = Self::default();

@@ -194,6 +194,9 @@ impl AffectedSearch<'_> {
         for version in self.records.object(&Kind::Endpoint.key(name)) {
             holds.add_version(name, version, self.records);
         }
+        for fact in self.records.said(&PortBlocks::key(name)) {
+            holds.add_port_blocks(fact);
+        }
         for key in self.holdings.claims(name).iter().chain(self.claims.iter().copied()) {
             let mut claimants = self.records.said(key).filter_map(claims::claimant);
             if claimants.any(|claimant| claimant == *name) {

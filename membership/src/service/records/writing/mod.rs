@@ -10,8 +10,9 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::id::{NodeId, Scope};
-use crate::record::batch::{Batch, FactBatch};
-use crate::record::{BATCH_BYTES_MAX, Body, Digest, Head, Key};
+use crate::record::batch::{Batch, FactBatch, IntentBatch};
+use crate::record::signed::{Raw, Signed};
+use crate::record::{BATCH_BYTES_MAX, Body, Digest, Dot, Head, Key};
 use crate::replica::writer::{self, AuthorError, Authored, GroupCommit, Write};
 use crate::replica::{Replica, Siblings, gc};
 use crate::service::cluster::removal;
@@ -41,6 +42,16 @@ enum WriteOp {
         writes: Vec<Write>,
         precondition: Vec<ExpectedVersions>,
     },
+    /// An object that this node hosts, written atomically with other facts.
+    Hosted {
+        scope: Scope,
+        author: String,
+        object: Write,
+        facts: Vec<Write>,
+        precondition: Vec<ExpectedVersions>,
+    },
+    /// Objects that [`Membership::sign_intents`] has signed.
+    Signed(IntentBatch),
     Facts(Scope, Vec<Write>),
     /// Facts, each written only if the current fact still has the given (epoch, seq).
     ReplaceFacts(Scope, Vec<(Write, (u64, u64))>),
@@ -72,6 +83,66 @@ impl Membership {
         preconditions: Vec<ExpectedVersions>,
     ) -> Result<Mark, WriteError> {
         intent(&self.0.state, scope, author.to_owned(), writes, preconditions).await
+    }
+
+    /// Like [`Self::write_intent_if`], for one object that this node [hosts](crate::replica::hosted). The `facts` are
+    /// written atomically with it.
+    pub async fn write_hosted(
+        &self,
+        scope: Scope,
+        author: &str,
+        (IntentWrite { key, body }, facts): (IntentWrite, Vec<FactWrite>),
+        precondition: Vec<ExpectedVersions>,
+    ) -> Result<Mark, WriteError> {
+        let facts = facts.into_iter().map(|FactWrite { key, body }| Write { key, body });
+        let what = WriteOp::Hosted {
+            scope,
+            author: author.to_owned(),
+            object: Write { key, body },
+            facts: facts.collect(),
+            precondition,
+        };
+        wait_until_writable(&self.0.state).await?;
+        submit(&self.0.state, what).await?.ok_or(WriteError::Closed)
+    }
+
+    /// The first half of [`Self::write_intent_if`], for a caller that stores the versions elsewhere before it calls
+    /// [`Self::commit_signed`]. This node must write no other shared object of the scope in between.
+    pub async fn sign_intents(
+        &self,
+        scope: &Scope,
+        author: &str,
+        writes: Vec<IntentWrite>,
+        preconditions: &[ExpectedVersions],
+    ) -> Result<IntentBatch, WriteError> {
+        let state = &self.0.state;
+        wait_until_writable(state).await?;
+        let writes = Vec::from_iter(writes.into_iter().map(|IntentWrite { key, body }| Write { key, body }));
+        let core = state.core();
+        prepare_objects(state, core.replica(), scope, &writes, preconditions)?;
+        let made = writer::intents(core.replica(), &state.key, scope, author, writes, state.stamp());
+        match made.map_err(|error| to_write_error(&error))?.batch {
+            Batch::Intents(batch) => Ok(batch),
+            Batch::Facts(_) => unreachable!("objects were written"),
+        }
+    }
+
+    /// Writes the result of [`Self::sign_intents`] to disk, and sends it to the peers.
+    pub async fn commit_signed(&self, batch: IntentBatch) -> Result<Mark, WriteError> {
+        let mark = Mark::Intents {
+            scope: batch.scope().clone(),
+            versions: dots(&batch),
+        };
+        submit(&self.0.state, WriteOp::Signed(batch)).await.map(|_| mark)
+    }
+
+    /// Verifies and merges versions from an external store, like those from a peer. [`Replica::has_version`] then shows
+    /// which were accepted.
+    pub async fn merge_stored(&self, scope: Scope, versions: Vec<Raw>) -> Result<(), WriteError> {
+        let (done, merged) = oneshot::channel();
+        let sent = self.0.state.commands.send(Command::Stored(scope, versions, done)).await;
+        sent.map_err(|_| WriteError::Closed)?;
+        merged.await.map_err(|_| WriteError::Closed)
     }
 
     /// Fails if this node knows that it was removed, since its writes would not replicate.
@@ -110,11 +181,15 @@ pub(crate) async fn intent(
         writes: writes.collect(),
         precondition: preconditions,
     };
+    wait_until_writable(state).await?;
+    submit(state, what).await?.ok_or(WriteError::Closed)
+}
+
+async fn wait_until_writable(state: &State) -> Result<(), WriteError> {
     check_accepts_objects(state)?;
     // Wait for the initial comparison with a peer, because a restored disk may hold deleted objects.
     state.wait_for_initial_sync().await;
-    state.check_clock()?;
-    submit(state, what).await?.ok_or(WriteError::Closed)
+    state.check_clock()
 }
 
 /// Fails on a removed node, whose writes would not replicate.
@@ -298,7 +373,8 @@ impl WriteOp {
                 let mut keys = written.chain(expected.iter().map(|expected| &expected.key));
                 keys.any(|key| commit.has_written(scope, key))
             }
-            Self::Facts(..) => false,
+            Self::Hosted { precondition, .. } => !precondition.is_empty() && !commit.is_empty(),
+            Self::Signed(_) | Self::Facts(..) => false,
             Self::ReplaceFacts(..) | Self::Republish(_) | Self::Suspend(_) => !commit.is_empty(),
         }
     }
@@ -316,15 +392,28 @@ impl WriteOp {
                 writes,
                 precondition: preconditions,
             } => {
-                if state.is_suspended() {
-                    return Err(WriteError::Leaving);
-                }
-                check_preconditions(replica, scope, preconditions)?;
-                let shown = writes.iter().filter_map(|write| replica.intent(scope, &write.key));
-                shown.for_each(|siblings| state.observe(siblings.visible().stamp));
+                prepare_objects(state, replica, scope, writes, preconditions)?;
                 commit
                     .intents(replica, &state.key, scope, author, writes.clone(), state.stamp())
                     .map(Some)
+            }
+            Self::Hosted {
+                scope,
+                author,
+                object,
+                facts,
+                precondition,
+            } => {
+                prepare_objects(state, replica, scope, std::slice::from_ref(object), precondition)?;
+                let stamp = state.stamp();
+                writer::hosted(replica, &state.key, scope, author, object.clone(), stamp)
+                    .and_then(|fact| commit.facts(replica, &state.key, scope, [&facts[..], &[fact]].concat(), stamp))
+                    .map(Some)
+            }
+            Self::Signed(signed) => {
+                let (batch, dots) = (Batch::Intents(signed.clone()), dots(signed));
+                let change = replica.plan(&batch).ok().and_then(|merged| merged.change);
+                Ok(change.map(|change| Authored { batch, change, dots }))
             }
             Self::Facts(scope, writes) => {
                 let made = commit.facts(replica, &state.key, scope, writes.clone(), state.stamp());
@@ -359,6 +448,28 @@ impl WriteOp {
             Err(error) => Err(to_write_error(&error)),
         }
     }
+}
+
+/// Checks that the objects may be written, and advances the clock past the versions that they replace.
+fn prepare_objects(
+    state: &State,
+    replica: &Replica,
+    scope: &Scope,
+    writes: &[Write],
+    preconditions: &[ExpectedVersions],
+) -> Result<(), WriteError> {
+    if state.is_suspended() {
+        return Err(WriteError::Leaving);
+    }
+    check_preconditions(replica, scope, preconditions)?;
+    let shown = writes.iter().filter_map(|write| replica.intent(scope, &write.key));
+    shown.for_each(|siblings| state.observe(siblings.visible().stamp));
+    Ok(())
+}
+
+fn dots(batch: &IntentBatch) -> Vec<(Key, Dot)> {
+    let versions = batch.versions().iter().map(Signed::value);
+    versions.map(|it| (it.key.clone(), it.dot)).collect()
 }
 
 /// Checks the preconditions of a conditional write.

@@ -39,7 +39,7 @@ impl Recording {
             Event::PeerUp(peer) => RecordedEvent::Up(*peer),
             Event::Frame(from, frame) => RecordedEvent::Frame(*from, frame.clone()),
             Event::Tick => RecordedEvent::Tick,
-            Event::PeerDown(_) | Event::LocalBatch(_) => unreachable!("the joiner stays connected and writes nothing"),
+            _ => unreachable!("the joiner stays connected and writes nothing"),
         };
         self.add(now, &recorded);
     }

@@ -1,0 +1,29 @@
+//! Follows the replica's changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use membership::id::Scope;
+use membership::record::Key;
+use membership::replica::Replica;
+
+/// A reader's position in the replica. The default value has read nothing.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeCursor {
+    change_count: u64,
+    positions: BTreeMap<Scope, u64>,
+}
+
+impl ChangeCursor {
+    /// The scopes that have changed since the last call, each with its changed keys. These are `None` if any key may
+    /// have changed. The caller must consume all items.
+    pub(crate) fn advance<'a>(
+        &'a mut self,
+        replica: &'a Replica,
+    ) -> impl Iterator<Item = (&'a Scope, Option<BTreeSet<Key>>)> {
+        let since = std::mem::replace(&mut self.change_count, replica.change_count());
+        replica.changed_scopes(since).map(|scope| {
+            let before = self.positions.insert(scope.clone(), replica.changelog_position(scope));
+            (scope, before.and_then(|before| replica.changed_since(scope, before)))
+        })
+    }
+}
