@@ -13,6 +13,7 @@ readonly FLEET_GOALS=(
     'hosts_alarms <= 0 40 hosts: alarms and lost peers meanwhile'
     'hosts_cpu - - 40 hosts: idle CPU per daemon afterwards, % of a core'
     'hosts_mb - - 40 hosts: resident memory per daemon afterwards, MB'
+    'peers_start_s - - 200 peers: from a simultaneous start until all see all, s'
     'peers_cpu - - 200 peers: idle CPU per peer, % of a core'
     'peers_mb - - 200 peers: resident memory per peer, MB'
     'peers_spread_ms - - 200 peers: a write is visible on all, ms'
@@ -132,10 +133,8 @@ fleet_hosts() {
 }
 
 fleet_peers() {
-    [[ -n ${FABRIC_BIN:-} ]] || quietly "$samples.log" cargo build --manifest-path "$repo/Cargo.toml" --release --locked \
-        -p fabric-tests --bin fabric-load -p fabric-node --bins -p membership --example fabric-peers || die "the build failed"
     namespace "$id-peers"
-    in_namespace "$id-peers" "$(tool examples/fabric-peers)" 200 >>"$samples" || die "the peers failed"
+    in_namespace "$id-peers" "$(tool fabric-peers)" 200 >>"$samples" || die "the peers failed"
 }
 
 # write_times: the milliseconds of 1,000 writes in a row, spread over three hosts, as a sorted JSON list.

@@ -29,7 +29,7 @@ build_load() {
         use_toolchain
         say "building what measures (the first time some ten minutes on two cores)"
         quietly "$samples.log" cargo build --manifest-path "$repo/Cargo.toml" --release --locked \
-            -p fabric-tests --bin fabric-load -p fabric-node --bins || die "the build failed"
+            -p fabric-tests -p fabric-node --bins || die "the build failed"
         rm -f "$samples.log"
     fi
     load_tool=$(tool fabric-load)

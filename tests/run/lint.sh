@@ -16,7 +16,7 @@ dependency_order() {
     found=$(cargo metadata --no-deps --locked --format-version 1 | jq -r '
         {"membership": [], "overlay": ["membership"], "datapath-common": [],
          "datapath": ["datapath-common", "overlay", "membership"],
-         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": []} as $may
+         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": ["membership"]} as $may
         | .packages[] | .name as $name
         | .dependencies[] | select(.path) | .name | select(. as $on | ($may[$name] // []) | index($on) | not)
         | "\($name) must not depend on \(.)"') || return 1

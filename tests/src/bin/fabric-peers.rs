@@ -29,7 +29,7 @@ const WRITES: usize = 21;
 async fn main() -> Result<()> {
     match Vec::from_iter(std::env::args().skip(1)).as_slice() {
         [count] => measure(count.parse()?).await,
-        [number, folder, token] => report(number.parse()?, Path::new(folder), token).await,
+        [number, folder] => report(config(number.parse()?, Path::new(folder))).await,
         _ => bail!("usage: fabric-peers COUNT"),
     }
 }
@@ -53,14 +53,10 @@ fn scope() -> Result<Scope> {
     Ok(Scope::Domain("bench".parse()?))
 }
 
-/// Joins, and prints `live COUNT`, `objects COUNT` and `dead NODE` when these change.
-async fn report(number: u16, folder: &Path, token: &str) -> Result<()> {
-    let (config, name, scope) = (config(number, folder), format!("peer-{number}"), scope()?);
-    // A join fails while the anchors change.
-    while service::join(&config, name.parse()?, token).await.is_err() {
-        sleep(Duration::from_millis(500)).await;
-    }
-    let peer = start(config).await?;
+/// Prints `live COUNT`, `objects COUNT` and `dead NODE` when these change.
+async fn report(config: Config) -> Result<()> {
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::SIGKILL)?;
+    let (peer, scope) = (start(config).await?, scope()?);
     let (mut members, mut changes) = (peer.members_changed(), peer.changes());
     let (mut shown, mut ever_live) = (BTreeSet::new(), BTreeSet::new());
     loop {
@@ -126,26 +122,28 @@ async fn measure(count: u16) -> Result<()> {
     service::init(&config(0, folder.path()), "peer-0".parse()?, "bench".parse()?).await?;
     let first = start(config(0, folder.path())).await?;
     let token = first.create_token(count.into(), Duration::from_secs(3600)).await?;
-    let mut peers = Vec::new();
+    for number in 1..count {
+        service::join(
+            &config(number, folder.path()),
+            format!("peer-{number}").parse()?,
+            &token,
+        )
+        .await?;
+    }
+    let (mut peers, began) = (Vec::new(), Instant::now());
     for number in 1..count {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg(number.to_string()).arg(folder.path()).arg(&token);
+        command.arg(number.to_string()).arg(folder.path());
         let mut process = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let lines = BufReader::new(process.stdout.take().context("no output")?).lines();
-        let mut peer = Peer {
+        peers.push(Peer {
             process,
             lines,
             deaths: 0,
-        };
-        peer.wait_for("objects").await?;
-        peers.push(peer);
+        });
     }
-    wait_for_all(
-        &mut peers[..usize::from(count) - 2],
-        &format!("live {count}\n"),
-        Instant::now(),
-    )
-    .await?;
+    let seconds = wait_for_all(&mut peers, &format!("live {count}\n"), began).await?;
+    writeln!(out, "peers_start_s {seconds}")?;
 
     sleep(IDLE_PERIOD).await;
     let cpu_time = |peers: &[Peer]| peers.iter().map(Peer::cpu_time).sum::<Result<f64>>();
