@@ -9,6 +9,8 @@ readonly FLEET_GOALS=(
     'tenants_ratio <= 2 the same / the 6,000 endpoints'
     'tenfold_ratio <= 12 10,000 tenants / 1,000 tenants'
     'compiles <= 1 compiles for a new Network among 1,000 domains, busiest host'
+    'admission_s - - dry run of 2,000 objects of each of 8 kinds in one domain, s'
+    'admission_ratio <= 6 four times as many / that'
     'hosts_s - - 40 hosts: apply --wait of 1,000 tenants, s'
     'hosts_alarms <= 0 40 hosts: alarms and lost peers meanwhile'
     'hosts_cpu - - 40 hosts: idle CPU per daemon afterwards, % of a core'
@@ -26,12 +28,13 @@ readonly FLEET_GOALS=(
 
 fleet_usage() {
     cat <<'USAGE'
-usage: tests/bench.sh fleet [--rows tenants,hosts,peers,etcd] [--rounds 3] [--json FILE] [--markdown FILE]
+usage: tests/bench.sh fleet [--rows tenants,admission,hosts,peers,etcd] [--rounds 3] [--json FILE] [--markdown FILE]
 Measures real daemons on this machine, and prints the median of the rounds beside each goal.
-  tenants  1,000 and 10,000 tenants on 5 hosts
-  hosts    1,000 tenants on 40 hosts (one round; needs 12 GB of memory)
-  peers    200 members without a datapath, each a process (one round)
-  etcd     writes with etcd as the store
+  tenants    1,000 and 10,000 tenants on 5 hosts
+  admission  dry runs of many objects of every kind
+  hosts      1,000 tenants on 40 hosts (one round; needs 12 GB of memory)
+  peers      200 members without a datapath, each a process (one round)
+  etcd       writes with etcd as the store
 The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.
 USAGE
 }
@@ -39,9 +42,9 @@ USAGE
 fleet() {
     local json='' markdown='' rows=''
     rounds=3 seconds=10
-    prepare_rows fleet 'tenants hosts peers etcd' "$@"
+    prepare_rows fleet 'tenants admission hosts peers etcd' "$@"
     build_load
-    measure_rows fleet tenants hosts peers etcd
+    measure_rows fleet tenants admission hosts peers etcd
     report_goals '{}' "${FLEET_GOALS[@]}"
 }
 
@@ -103,6 +106,41 @@ fleet_tenants() {
         state_sample tenants_s "$many"
         state_sample tenants_ratio "$(jq -n "$many / $one")"
         state_sample tenfold_ratio "$(jq -n "$tenfold / $many")"
+    done
+}
+
+# timed_dry_run COUNT: prints the seconds of a dry run of so many objects of each kind.
+timed_dry_run() {
+    local began
+    awk -v count="$1" 'function object(kind, spec) { print "--- {kind: " kind ", domain: all, name: o-" n ", spec: {" spec "}}" }
+    BEGIN {
+        print "{kind: Domain, name: all}"
+        for (n = 0; n < count; n++) {
+            part = int(n / 256) "." n % 256; own = "o-" n; selector = "{matchLabels: {app: " own "}}"
+            object("Network", "subnets: [10." part ".0/24]")
+            object("Router", "networks: [" own "]")
+            object("Endpoint", "network: " own ", addresses: [10." part ".10], labels: {app: " own "}")
+            object("Gateway", "router: " own ", mode: nat, nodes: [fab1], interface: ext0, nextHops: [203.0.113.1], " \
+                "snatAddresses: [11." part ".1], addressPool: [11." part ".16/28]")
+            object("FloatingIP", "gateway: " own ", endpoint: " own)
+            object("LoadBalancer", "addresses: [10." part ".200], ports: [{protocol: tcp, port: 80}], backends: {selector: " selector "}")
+            object("SecurityPolicy", "appliesTo: " selector ", egress: [{action: allow}]")
+            object("Chain", "appliesTo: " selector ", steps: [{function: builtin/rate-limit, config: {bitsPerSecond: 1000000}}]")
+        }
+    }' >"$samples.load"
+    began=$EPOCHREALTIME
+    lab exec fab1 -- fabricctl apply --dry-run -f "$samples.load" >/dev/null || die "the dry run failed"
+    jq -n "$EPOCHREALTIME - $began"
+}
+
+fleet_admission() {
+    local round few many
+    fresh_lab 2
+    for ((round = 1; round <= rounds; round++)); do
+        few=$(timed_dry_run 2000)
+        many=$(timed_dry_run 8000)
+        state_sample admission_s "$few"
+        state_sample admission_ratio "$(jq -n "$many / $few")"
     done
 }
 

@@ -177,6 +177,7 @@ fn dead_anchor(lab: &Lab) -> Result<()> {
     eventually("the alarm", || {
         contains(&status(lab, "fab4")?, &["anchor-down", "fab3"])
     })?;
+    contains(&status(lab, "fab4")?, &["until these members confirm: fab3;"])?;
     lab.sh(&["start", "fab3"])?;
     lab.converged(&HOSTS)?;
     eventually("the alarm ends", || lacks(&status(lab, "fab4")?, &["anchor-down"]))?;

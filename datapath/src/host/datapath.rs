@@ -205,7 +205,8 @@ impl Datapath {
     }
 
     /// Whether a domain may have map entries or a veth on this host.
-    pub(super) fn may_have(&self, domain: &DomainName) -> bool {
+    #[must_use]
+    pub fn may_have(&self, domain: &DomainName) -> bool {
         let name = Name {
             domain: domain.clone(),
             endpoint: None,

@@ -182,7 +182,8 @@ async fn claim_in_subnet(
         }
     }
     Err(ApiError::refused(format!(
-        "{domain}/{name}: no address of {subnet} is free; give it one in spec.addresses or the network a larger subnet"
+        "{domain}/{name}: no address of {subnet} is free; delete unused endpoints, including those of dead hosts, \
+         or give the network a larger subnet"
     )))
 }
 

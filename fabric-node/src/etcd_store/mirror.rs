@@ -68,8 +68,7 @@ pub(super) async fn run(session: &Arc<Session>, on_complete: impl FnOnce()) -> R
     let mut suspects = changed(session, &mut cursor);
     suspects.retain(|id| correction(session, id).is_some());
     while !copy(session, &suspects).await? {}
-    let name = session.membership.cluster().name.to_string();
-    with_timeout(session.kv.clone().put(session.keys.marker.as_str(), name, None)).await?;
+    mark_complete(session).await?;
     on_complete();
     loop {
         suspects.extend(changed(session, &mut cursor));
@@ -77,8 +76,17 @@ pub(super) async fn run(session: &Arc<Session>, on_complete: impl FnOnce()) -> R
         // Most differences are writes in flight.
         sleep(PASS_INTERVAL).await;
         suspects.retain(|id| correction(session, id).is_some());
-        copy(session, &suspects).await?;
+        if !suspects.is_empty() && copy(session, &suspects).await? {
+            // Whoever deleted objects may also have deleted the marker.
+            mark_complete(session).await?;
+        }
     }
+}
+
+async fn mark_complete(session: &Session) -> Result<(), SessionError> {
+    let name = session.membership.cluster().name.to_string();
+    with_timeout(session.kv.clone().put(session.keys.marker.as_str(), name, None)).await?;
+    Ok(())
 }
 
 /// The objects that may have changed on either side since the last call.

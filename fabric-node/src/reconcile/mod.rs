@@ -270,12 +270,9 @@ impl Reconciler {
             }
             Query::Functions(to) => drop(to.send(self.datapath.functions())),
             Query::LoadFunction(file, to) => {
-                let datapath = &mut self.datapath;
-                let reserved = match self.compiler.is_compiled(&file.domain) {
-                    true => datapath.reserve_domain(&file.domain).map_err(Into::into),
-                    false => Ok(()),
-                };
+                let (reserved, datapath) = (self.install_if_idle(&file.domain), &mut self.datapath);
                 let loaded = reserved
+                    .map_err(Into::into)
                     .and_then(|()| datapath.load_function(&file.domain, &file.name, file.hook, &file.path, file.fail));
                 drop(to.send(loaded));
             }
@@ -438,8 +435,10 @@ impl Reconciler {
         let begun = Instant::now();
         let applied = match order {
             Update::Remove => return self.uninstall(domain).await,
+            // A domain that was installed may still have connections, which an endpoint's next host fetches.
             Update::Replace(forwarding) | Update::Change(Change { forwarding, .. })
-                if forwarding.networks.is_empty() =>
+                if forwarding.networks.is_empty()
+                    && (self.idle.contains(domain) || !self.datapath.may_have(domain)) =>
             {
                 return self.uninstall(domain).await;
             }
@@ -467,7 +466,16 @@ impl Reconciler {
         Ok(applied.ports)
     }
 
-    /// Removes a domain that is deleted, or in which this host has neither a port nor a gateway.
+    /// Prepares for a function in a domain in which this host has had neither a port nor a gateway.
+    fn install_if_idle(&mut self, domain: &DomainName) -> Result<(), datapath::Error> {
+        if self.compiler.is_compiled(domain) && self.idle.remove(domain) {
+            self.compiler.reset(domain);
+            self.queue.mark(Job::Domain(domain.clone()), Instant::now());
+            self.datapath.reserve_domain(domain)?;
+        }
+        Ok(())
+    }
+
     async fn uninstall(&mut self, domain: &DomainName) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
         if !self.idle.contains(domain) {
             self.paths.set(domain, &BTreeMap::new());

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{Connection, Incoming};
+use quinn::{Connection, ConnectionError, Incoming, TransportErrorCode};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -63,6 +63,12 @@ async fn handshake(shared: &Shared, incoming: Incoming, from: SocketAddr) -> Opt
     let shaken = async { incoming.accept()?.await };
     match timeout(HANDSHAKE_DEADLINE, shaken).await {
         Ok(Ok(connection)) => Some(connection),
+        // The peer gave up on this attempt, for example because this host was still booting.
+        Ok(Err(ConnectionError::ConnectionClosed(close)))
+            if close.error_code == TransportErrorCode::APPLICATION_ERROR =>
+        {
+            None
+        }
         Ok(Err(error)) => {
             shared.refuse(
                 admission::handshake_failure_counter(&error),

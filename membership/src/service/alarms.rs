@@ -181,9 +181,10 @@ fn tombstones(state: &State) -> Option<Alarm> {
     let held = state.core().tombstones();
     let members = state.roster().members(&BTreeMap::new());
     let awaited = members.iter().filter(|member| held.waiting_for.contains(&member.id));
-    let awaited: Vec<_> = awaited.collect();
-    let is_gone = |member: &&Member| member.liveness == Liveness::Dead;
-    let lasts = held.count >= TOMBSTONE_ALARM_THRESHOLD || awaited.iter().any(is_gone);
+    let (dead, others): (Vec<&Member>, _) = awaited.partition(|member| member.liveness == Liveness::Dead);
+    let lasts = held.count >= TOMBSTONE_ALARM_THRESHOLD || !dead.is_empty();
+    // Live members do not confirm while another is dead.
+    let awaited = if dead.is_empty() { others } else { dead };
     (held.count > 0 && lasts && !awaited.is_empty()).then(|| {
         let names: Vec<&str> = awaited.iter().map(|member| member.record.name.as_str()).collect();
         let words = format!(

@@ -8,6 +8,7 @@ use membership::id::Label;
 use super::contents::Contents;
 use super::{Change, Outcome};
 use crate::object::chain::{ChainDirection, ChainSpec, STEPS_MAX};
+use crate::object::kinds::policy::SelectorIndex;
 use crate::object::{Kind, Spec};
 use crate::types::prefix_index::PrefixIndex;
 
@@ -60,7 +61,8 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
         .iter()
         .take_while(|_| changes_chain)
         .filter(|(name, _)| !endpoints.contains_key(name));
-    let mut checked = BTreeSet::new();
+    let (mut checked, chains) = (BTreeSet::new(), Vec::from_iter(chains.into_values()));
+    let index = SelectorIndex::from_iter(chains.iter().map(|it| &it.applies_to));
     let overlong = endpoints
         .iter()
         .map(|(name, spec)| (*name, *spec))
@@ -70,9 +72,8 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
             [ChainDirection::Egress, ChainDirection::Ingress]
                 .iter()
                 .any(|opposite| {
-                    let passed = chains
-                        .values()
-                        .filter(|it| it.direction != *opposite && it.applies_to.selects(&endpoint.labels));
+                    let passed = index.matching(&endpoint.labels).map(|at| chains[at]);
+                    let passed = passed.filter(|it| it.direction != *opposite);
                     passed.map(|it| it.steps.len()).sum::<usize>() > STEPS_MAX
                 })
         });

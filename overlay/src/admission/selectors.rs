@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::contents::Contents;
 use super::{Change, Outcome};
-use crate::object::policy::{Peer, Selector};
+use crate::object::kinds::policy::{Peer, Selector, SelectorIndex};
 use crate::object::{Object, Spec};
 
 pub(super) fn of(spec: &Spec) -> Vec<&Selector> {
@@ -51,7 +51,16 @@ pub fn unmatched<'a>(before: &Contents, changes: &'a [Change]) -> Vec<(&'a Objec
             .filter(|(name, _)| seen.insert(*name))
             .map(|(_, it)| &it.labels)
             .collect();
-        selectors.retain(|(_, selector)| !labels.iter().any(|it| selector.selects(it)));
+        let distinct = Vec::from_iter(BTreeSet::from_iter(selectors.iter().map(|(_, it)| *it)));
+        let (index, mut is_matched) = (
+            SelectorIndex::from_iter(distinct.iter().copied()),
+            vec![false; distinct.len()],
+        );
+        labels
+            .iter()
+            .flat_map(|it| index.matching(it))
+            .for_each(|at| is_matched[at] = true);
+        selectors.retain(|(_, it)| distinct.binary_search(it).is_ok_and(|at| !is_matched[at]));
     }
     selectors
 }

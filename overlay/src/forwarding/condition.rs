@@ -70,7 +70,7 @@ pub(crate) enum Cause {
         why: Unusable,
     },
     #[error(
-        "it has no address in {0}: the host that attaches it claims one as soon as a majority of the anchors answers"
+        "it has no address in {0}: the host that attaches it claims one when one is free and a quorum of the anchors answers"
     )]
     AddressPending(Subnet),
     #[error("it has no address in {0}; apply it again to give it one")]

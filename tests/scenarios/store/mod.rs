@@ -48,6 +48,7 @@ pub(crate) fn main() -> ExitCode {
             step("a_paused_node_catches_up_after_a_compaction", compaction),
             step("a_full_quota_fails_writes_until_it_is_cleared", full_quota),
             step("a_restored_snapshot_loses_no_write_and_revives_no_object", snapshot),
+            step("deleted_keys_are_written_again", deleted_keys),
             step("without_etcd_only_object_writes_fail", outage),
             step("a_cluster_switches_etcd_off_and_on_again", switch_off),
             step("init_restores_a_cluster_after_all_hosts_are_lost", rebuild),
@@ -316,6 +317,13 @@ fn snapshot(site: &Site) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn deleted_keys(site: &Site) -> Result<()> {
+    site.etcd.ctl("del --prefix /fabric/")?;
+    let expected = ["/fabric/clusters/", "/packages/shop/gate/"];
+    eventually("the repair", || contains(&site.stored_keys()?, &expected))?;
+    site.recovers()
 }
 
 fn outage(site: &Site) -> Result<()> {

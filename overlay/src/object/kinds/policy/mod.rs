@@ -5,6 +5,7 @@ mod error;
 mod ports;
 mod rule;
 mod selector;
+mod selector_index;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ pub use error::PolicyError;
 pub use ports::{PortRange, Ports};
 pub use rule::{Action, Peer, Rule, Traffic};
 pub use selector::{Requirement, Requirements, Selector, Test, Values};
+pub(crate) use selector_index::SelectorIndex;
 
 /// The name of the policy that denies everything during a large apply. It sorts first among those of the highest
 /// priority.
