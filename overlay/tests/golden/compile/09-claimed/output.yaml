@@ -41,7 +41,7 @@ alpha:
     - 192.0.2.2
   conditions:
     Endpoint db:
-    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one as soon as a majority of the anchors answers'
+    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'
 beta:
   domain: red, Allow
   networks:
@@ -78,7 +78,7 @@ beta:
     - 192.0.2.1
   conditions:
     Endpoint db:
-    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one as soon as a majority of the anchors answers'
+    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'
 gamma:
   domain: red, Allow
   networks: {}
@@ -87,4 +87,4 @@ gamma:
   hosts: {}
   conditions:
     Endpoint db:
-    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one as soon as a majority of the anchors answers'
+    - 'AddressPending: it has no address in 10.0.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'

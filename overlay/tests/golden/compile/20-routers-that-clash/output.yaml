@@ -71,7 +71,7 @@ alpha:
     Network twin:
     - 'SubnetOverlap: 10.0.0.0/16 overlaps 10.0.0.0/24 of network lan, which is older; remove one of them'
     Endpoint c:
-    - 'AddressPending: it has no address in 10.2.0.0/24: the host that attaches it claims one as soon as a majority of the anchors answers'
+    - 'AddressPending: it has no address in 10.2.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'
     Endpoint thief:
     - 'MacOfRouter: 2e:2b:7b:2d:ed:f5 belongs to router old: its traffic is dropped; change spec.mac'
     Router young:
