@@ -41,9 +41,10 @@ add() {
 failures() {
     local log
     for log in "$logs"/*.log; do
-        grep -q '^failures:' "$log" || continue
+        grep -q '^failures:\|^FAILED  ' "$log" || continue
         say "== what failed in $(basename "$log" .log)"
-        tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } shown' | tail -n 100
+        # Rust tests report between two `failures:` lines, and the soak test indents its details below `FAILED`.
+        tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } /^[^ ]/ { check = /^FAILED  / } shown || check' | tail -n 100
     done
 }
 

@@ -49,7 +49,7 @@ TITLES = {
 }
 LONG_TITLES = {"bulk": "the bulk of idle connections survives"}
 # This only detects a stalled client: curl sends one request at a time, so its rate depends on the machine.
-MIN_RATE_SHARE = 0.25
+MIN_RATE_SHARE = 0.1
 # Usage has levelled off if it grew by no more than this factor, plus an amount that depends on the unit.
 MAX_GROWTH = 1.15
 GROWTH_ALLOWANCES = {"RSS": 4, "conntrack": 1000, "SNAT": 512}
@@ -96,8 +96,8 @@ def counters(recorder):
         permitted = BACKGROUND_DROPS | PERMITTED_DROPS.get(phase.event, set())
         if phase.started < aftermath_end:
             permitted |= AFTERMATH_DROPS
-        if previous.event == "migrate":
-            # A migrated backend may still retransmit to a health check of its previous host.
+        if previous.event in {"migrate", "replace_backend", "scale"}:
+            # A migrated or removed backend may still retransmit to a health check that has ended.
             permitted |= {"router_port"}
         drops += [(phase, " ".join(key), count) for key, count in phase.drops.items() if key[0] not in permitted]
     yield "planned changes cause no TCP retransmission timeout", by_event(recorder, retransmissions)

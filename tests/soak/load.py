@@ -15,6 +15,8 @@ BURST_SIZE = 300
 BURST_INTERVAL = 10
 RENEWAL_INTERVAL = 3
 HTTP_TIMEOUT = 10
+# Unoptimised daemons on a slow machine leave a burst little CPU time. Lost packets are found by the TCP counters.
+BURST_TIMEOUT = 30
 DNS_TIMEOUT = 5
 CURL_RESULT = r"%{time_total}|%{exitcode}|%{errormsg}|%{size_download}|%header{x-server}\n"
 # Short texts for messages that would otherwise differ in their timings.
@@ -63,7 +65,7 @@ class Load:
     async def burst(self, path):
         started = time.monotonic()
         url = f"http://{path.url_host}/page#[1-{BURST_SIZE}]"
-        parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE]
+        parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE, "-m", BURST_TIMEOUT]
         # At normal priority, a busy machine would spread the burst over seconds.
         results = await self.curl("burst", path, *parallel, url, niceness=-10)
         self.recorder.log(f"  burst on {path} took {time.monotonic() - started:.1f} s")

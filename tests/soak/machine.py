@@ -38,11 +38,13 @@ class Machine:
         config = lab.FILES / f"{self.name}.conf"
         config.write_text(NGINX.format(files=lab.FILES, name=self.name, listen=listen))
         dnsmasq = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
-        # A DNS server that waits for the CPU, or for the kernel's link lock as TFTP does, overflows its socket.
+        # On a busy machine the clients must slow down, not the servers: requests would time out and sockets overflow.
+        http = f"nice -n -10 nginx -c {config}"
         dns = f"nice -n -10 {dnsmasq} --host-record=soak.test,192.0.2.99"
+        # TFTP has its own process, because it waits for the kernel's link lock.
         tftp = f"{dnsmasq} --port=0 --enable-tftp --quiet-tftp --tftp-root={lab.FILES}"
         with (lab.FILES / f"{self.name}.log").open("a") as log:
-            for command in f"nginx -c {config}", dns, tftp:
+            for command in http, dns, tftp:
                 self.processes.append(await lab.spawn(self.name, *command.split(), stdout=log))
         await lab.eventually(f"the servers of {self.name} listen", self.listens)
 
