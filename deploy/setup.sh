@@ -39,7 +39,7 @@ readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-lig
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation prometheus)
-readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
+readonly -a BENCH=(faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)

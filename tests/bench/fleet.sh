@@ -172,7 +172,8 @@ fleet_hosts() {
 
 fleet_peers() {
     namespace "$id-peers"
-    in_namespace "$id-peers" "$(tool fabric-peers)" 200 >>"$samples" || die "the peers failed"
+    # 200 idle peers need about 12 cores. On fewer, their clocks are slowed down until the machine counts as 20.
+    in_namespace "$id-peers" faketime -m -f "+0 x$(jq -n "[$(nproc) / 20, 1] | min")" "$(tool fabric-peers)" 200 >>"$samples" || die "the peers failed"
 }
 
 # write_times: the milliseconds of 1,000 writes in a row, spread over three hosts, as a sorted JSON list.
