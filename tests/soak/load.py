@@ -17,6 +17,8 @@ RENEWAL_INTERVAL = 3
 HTTP_TIMEOUT = 10
 # Unoptimised daemons on a slow machine leave a burst little CPU time. Lost packets are found by the TCP counters.
 BURST_TIMEOUT = 30
+# Each datagram that a migrating guest misses costs a TFTP transfer about 5 s.
+TIMEOUTS = {"http": HTTP_TIMEOUT, "tftp": 30}
 DNS_TIMEOUT = 5
 CURL_RESULT = r"%{time_total}|%{exitcode}|%{errormsg}|%{size_download}|%header{x-server}\n"
 # Short texts for messages that would otherwise differ in their timings.
@@ -52,7 +54,8 @@ class Load:
     async def fetch_steadily(self, scheme, path):
         # The fragment makes curl repeat the URL, and is not sent.
         url = f"{scheme}://{path.url_host}/page#[1-100000000]"
-        await self.curl(scheme, path, "--rate", f"{round(60 * self.rates[scheme, path])}/m", url)
+        rate = f"{round(60 * self.rates[scheme, path])}/m"
+        await self.curl(scheme, path, "--rate", rate, "-m", TIMEOUTS[scheme], url)
         raise lab.StepError(f"curl ended on {path}")
 
     async def burst_periodically(self):
