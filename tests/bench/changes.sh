@@ -117,7 +117,7 @@ changes() {
         </dev/null >/dev/null 2>&1 &
     asking=$!
     sleep 2
-    exec {ask}> >(exec "$(tool examples/fabric-generations)" "$(dirname "$(find "/run/fabric-lab/$id/fab1/bpf" -name FLOWS)")" >"$samples.slow")
+    exec {ask}> >(exec "$(tool fabric-generations)" "$(dirname "$(find "/run/fabric-lab/$id/fab1/bpf" -name FLOWS)")" >"$samples.slow")
     within 5 grep -qs 0 "$samples.slow" || die "the flows of fab1 cannot be read"
     time_programs 1
     packets=$(hooked_runs fab1)

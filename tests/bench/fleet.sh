@@ -43,7 +43,7 @@ fleet() {
     local json='' markdown='' rows=''
     rounds=3 seconds=10
     prepare_rows fleet 'tenants admission hosts peers etcd' "$@"
-    build_load
+    build_tools
     measure_rows fleet tenants admission hosts peers etcd
     report_goals '{}' "${FLEET_GOALS[@]}"
 }

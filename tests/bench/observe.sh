@@ -26,7 +26,7 @@ observe() {
     # A round includes one of the log's scans.
     rounds=3 seconds=12
     prepare_rows observe 'trace log' "$@"
-    build_load
+    build_tools
     measure_rows observe trace log
     report_goals "{\"seconds\": $seconds}" "${OBSERVE_GOALS[@]}"
 }

@@ -24,7 +24,7 @@ policy() {
     local json='' markdown='' rows='' way round began small host pid
     rounds=7 seconds=2
     prepare_rows policy '' "$@"
-    build_load
+    build_tools
     lab up --hosts 3 --empty >&2
     for way in small large; do
         make_policy_domain "$way"

@@ -37,7 +37,7 @@ services() {
     local json='' markdown='' rows=''
     rounds=5 seconds=1
     prepare_rows services "${SERVICE_ROWS[*]}" "$@"
-    build_load
+    build_tools
     measure_rows services "${SERVICE_ROWS[@]}"
     report_goals "{\"seconds\": $seconds}" "${SERVICE_GOALS[@]}"
 }

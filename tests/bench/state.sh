@@ -84,7 +84,7 @@ measure_peers() {
     local round
     need_root "$0"
     "$repo/deploy/setup.sh" --for bench
-    build_load
+    build_tools
     lab up --hosts "$1" >&2
     [[ $(findmnt -n -o FSTYPE -T "/run/fabric-lab") != tmpfs ]] ||
         say "/run is in memory here: syncing costs nothing, so acknowledged writes say little of a real disk"

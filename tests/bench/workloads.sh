@@ -61,7 +61,7 @@ workloads() {
     need_root "$0"
     "$repo/deploy/setup.sh" --for bench
     trap workloads_clean_up EXIT
-    build_load
+    build_tools
     lab up --hosts 3 >&2
     ! wants migration || measure_workload migration --size "$connections"
     ! wants failover || measure_workload failover

@@ -3,6 +3,7 @@
 //! | module | measures |
 //! |---|---|
 //! | [`connections`] | the maximum rate of new TCP connections |
+//! | [`operations`] | the cost of one packet, round trip or connection |
 //! | [`queries`] | DNS queries at a fixed rate, each from a new port |
 //! | [`change`] | the rate of API writes, and the time from a write to the first packet that it allows |
 //! | [`spread`] | the time from a write on one node until all others return it |
@@ -11,6 +12,7 @@
 mod change;
 mod connections;
 mod migration;
+mod operations;
 mod queries;
 mod spread;
 mod workloads;
@@ -42,6 +44,8 @@ enum Command {
         #[arg(long, default_value_t = 4)]
         threads: usize,
     },
+    /// Repeats an operation in one thread; prints its median nanoseconds, and the address that the server saw.
+    Operations(operations::Options),
     /// Sends DNS queries; prints the answers per second and the number of lost queries.
     Queries {
         /// Address and port.
@@ -122,6 +126,7 @@ fn main() -> Result<()> {
     match Command::parse() {
         Command::Serve { listen } => connections::serve(listen),
         Command::Connect { to, seconds, threads } => connections::connect(to, seconds, threads),
+        Command::Operations(options) => operations::run(&options),
         Command::Queries { to, rate, seconds } => queries::run(to, rate, seconds),
         Command::First {
             to,
