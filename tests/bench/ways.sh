@@ -144,7 +144,7 @@ make_minimal() {
     for n in 1 2; do
         far=$((3 - n)) host=$id-minimal-h$n
         ip -n "$id-minimal-w$n" neighbour add "10.0.0.$far" lladdr "$(mac_of "$id-minimal-w$far" eth0)" dev eth0
-        hold "$host" "$(tool examples/fabric-minimal)" \
+        hold "$host" "$(tool fabric-minimal)" \
             eth0 "192.0.2.12$n" "$(mac_of "$host" eth0)" "192.0.2.12$far" "$(mac_of "$id-minimal-h$far" eth0)" \
             work "10.0.0.$n" "$(mac_of "$id-minimal-w$n" eth0)" "10.0.0.$far" "$(mac_of "$id-minimal-w$far" eth0)" >"$samples.programs$n"
     done
