@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
-for part in ways traffic offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet; do
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -37,7 +37,7 @@ id=bench$$
 samples=$(mktemp)
 
 clean_up() {
-    [[ ! -w $STATISTICS ]] || time_programs 0
+    [[ ! -e $samples.timed ]] || time_programs 0
     stop_servers
     unmake_ways
     rm -rf "$samples" "$samples".*

@@ -1,17 +1,17 @@
 # shellcheck shell=bash
 # tests/bench.sh datapath: the table of what the datapath is to cost. It measures and does not judge by its exit code.
 #
-# A traffic row is measured for each of its ways and states in turn, in every round; from round to round the order turns
-# around. A ratio is the median of the rounds' ratios.
+# A round of a traffic row takes one short sample of each way, and the next round reverses the order. A ratio is the median
+# of the rounds' ratios.
 # shellcheck disable=SC2154,SC2034 # set by bench.sh and the files beside this one, or for them
 
 # row  states  ways  unit of value and of CPU time
 readonly TRAFFIC=(
-    'tcp_stream on,off,gro raw,minimal,bridge_vxlan,fabric bit/s byte'
-    'tcp_request_response on raw,bridge_vxlan,fabric 1/s round-trip'
-    'udp_request_response on raw,bridge_vxlan,fabric 1/s round-trip'
-    'udp_64_byte_packets on raw,bridge_nft,fabric 1/s packet'
-    'connections on raw,bridge_nft,fabric 1/s connection'
+    'tcp_stream on,off,gro raw,minimal,fabric,bridge_vxlan bit/s byte'
+    'tcp_request_response on raw,minimal,fabric,bridge_vxlan 1/s round-trip'
+    'udp_request_response on raw,minimal,fabric,bridge_vxlan 1/s round-trip'
+    'udp_64_byte_packets on raw,minimal,fabric,bridge_nft 1/s packet'
+    'connections on raw,minimal,fabric,bridge_nft 1/s connection'
 )
 
 # row state  numerator/denominator  at-least aim  what; without an aim it is there to compare with
@@ -25,12 +25,16 @@ readonly AIMS=(
     'tcp_stream on minimal/raw - - one TCP flow: minimal program / raw'
     'tcp_stream off minimal/raw - - one TCP flow: minimal program / raw'
     'tcp_request_response on fabric/raw 0.75 0.90 TCP request-response / raw'
+    'tcp_request_response on fabric/minimal - - TCP request-response / minimal program'
     'udp_request_response on fabric/raw 0.75 0.90 UDP request-response / raw'
+    'udp_request_response on fabric/minimal - - UDP request-response / minimal program'
     'udp_64_byte_packets on fabric/raw 0.70 0.85 64-byte UDP received / raw'
-    'udp_64_byte_packets on fabric/bridge_nft 1.3 1.8 64-byte UDP received / bridge+vxlan+nftables'
+    'udp_64_byte_packets on fabric/minimal - - 64-byte UDP received / minimal program'
+    'udp_64_byte_packets on fabric/bridge_nft 1.3 2.3 64-byte UDP received / bridge+vxlan+nftables'
     'connections on fabric/raw 0.60 0.75 new connections / raw'
-    'connections on fabric/bridge_nft - - new connections / bridge+vxlan+nftables'
-    'ebpf_send on fabric/minimal 1.6 1.25 eBPF time per packet sent / minimal program (less is better)'
+    'connections on fabric/minimal - - new connections / minimal program'
+    'connections on fabric/bridge_nft - 1.4 new connections / bridge+vxlan+nftables'
+    'ebpf_send on fabric/minimal 1.6 1.15 eBPF time per packet sent / minimal program (less is better)'
     'ebpf_receive on fabric/minimal 1.6 1.25 eBPF time per packet received / minimal program (less is better)'
     'ebpf_send on fabric/previous 1.03 1.0 eBPF time per packet sent / previous release (less)'
     'ebpf_receive on fabric/previous 1.03 1.0 eBPF time per packet received / previous release (less)'
@@ -50,11 +54,12 @@ readonly AIMS=(
 
 datapath_usage() {
     cat <<'USAGE'
-usage: tests/bench.sh datapath [--rounds 15] [--seconds 2] [--rows ROW,…] [--states on,off,gro]
+usage: tests/bench.sh datapath [--rounds 100] [--seconds 0.2] [--rows ROW,…] [--states on,off,gro]
                                 [--endpoints 10000] [--json FILE] [--markdown FILE]
 Compares the fabric (routed, behind stateful rules) with a raw veth, the least eBPF program that tunnels, and the kernel's
 bridge and vxlan device without and with nftables, in turns in one run. Prints ratios (medians of the rounds' ratios)
-beside what is aimed at, and medians with CPU time per byte, round trip, packet or connection.
+with 95 % confidence intervals beside the goals, and medians with CPU time per byte, round trip, packet or connection.
+--seconds  duration of a sample. The row functions rounds it up to whole seconds, and takes at most 15 rounds
 --rows     only these: tcp_stream tcp_request_response udp_request_response udp_64_byte_packets connections ebpf_time
            functions fleet scale (scale: 100,000 endpoints and 500 interfaces; functions: third-party ones that do nothing; fleet: what changes cost on three hosts in a domain of --endpoints endpoints, after all rounds)
 --states   every row of traffic in these states of offloads, which otherwise only tcp_stream is: on, off, gro (the sender's TSO
@@ -67,7 +72,7 @@ USAGE
 
 datapath() {
     local json='' markdown='' rows='' states=''
-    rounds=15 seconds=2 endpoints=10000
+    rounds=100 seconds=0.2 endpoints=10000
     while (($#)); do
         case $1 in
             --rounds) need_value "$@" && rounds=$2 && shift 2 ;;
@@ -81,7 +86,8 @@ datapath() {
             *) datapath_usage >&2 && usage_error "unknown argument $1" ;;
         esac
     done
-    need_numbers
+    [[ $seconds =~ ^(0|[1-9][0-9]*)(\.[0-9]+)?$ && $seconds == *[1-9]* ]] || usage_error "--seconds takes a number above 0"
+    seconds=1 need_numbers
     [[ $endpoints =~ ^[1-9][0-9]{0,3}$|^[1-4]0000$ ]] || usage_error "--endpoints takes a number from 1 to 10000, or 20000, 30000, 40000"
     plan "$rows" "$states"
     need_root "$0"
@@ -90,8 +96,8 @@ datapath() {
     trap clean_up EXIT
     make_ways
     prepare_functions
-    say "measuring: about $((rounds * ${#steps[@]} * (seconds + 1))) s"
     measure_datapath
+    [[ -z $with_functions ]] || measure_functions
     [[ -z $with_fleet ]] || measure_changes "$endpoints" 100 20
     [[ -z $with_scale ]] || measure_scale
     datapath_report >"$samples.json"
@@ -100,7 +106,7 @@ datapath() {
     keep_report "$json"
 }
 
-# Steps of a round, as "row state way", and the ways they need.
+# Steps of a round, as "row state way…", and the ways they need.
 declare -a steps=() needed=()
 
 plan() {
@@ -111,8 +117,8 @@ plan() {
         [[ -z $wanted_rows || ,$wanted_rows, == *,$row,* ]] || continue
         for state in $(tr ',' ' ' <<<"${wanted_states:-$states}"); do
             [[ $state =~ ^(on|off|gro)$ ]] || usage_error "--states takes on, off and gro, not $state"
-            for way in $(tr ',' ' ' <<<"$ways${FABRIC_PREVIOUS:+,previous}"); do
-                steps+=("$row $state $way")
+            steps+=("$row $state ${ways//,/ }${FABRIC_PREVIOUS:+ previous}")
+            for way in ${ways//,/ } ${FABRIC_PREVIOUS:+previous}; do
                 [[ " ${needed[*]} " == *" $way "* ]] || needed+=("$way")
             done
         done
@@ -141,35 +147,53 @@ make_ways() {
     start_servers "${needed[@]}"
 }
 
+# Rows take turns in series of a few rounds, so that each row's samples come from several flows and from the whole run.
 measure_datapath() {
-    local round step
-    local -a order=()
-    for ((round = 1; round <= rounds; round++)); do
-        order=("${steps[@]}")
-        ((round % 2)) || mapfile -t order < <(printf '%s\n' "${steps[@]}" | tac)
-        for step in "${order[@]}"; do
-            # With other rows only, there is one empty line.
-            [[ -n $step ]] || continue
-            # shellcheck disable=SC2086 # three words
-            sample "$round" $step
+    local length first last step
+    ((${#steps[@]})) || return 0
+    length=$(jq -n "[2 / $seconds | ceil, 10] | min")
+    for ((first = 1; first <= rounds; first += length)); do
+        last=$((first + length > rounds ? rounds : first + length - 1))
+        say "rounds $first to $last of $rounds"
+        for step in "${steps[@]}"; do
+            # shellcheck disable=SC2086 # several words
+            measure_series "$first" "$last" $step
         done
-        [[ -z $with_functions ]] || functions_round "$round"
-        say "round $round of $rounds"
     done
 }
 
-# sample ROUND ROW STATE WAY: one line "round row state way value busy-nanoseconds" for each number.
+# measure_series FIRST-ROUND LAST-ROUND ROW STATE WAY…
+measure_series() {
+    local row=$3 state=$4 round way order lifetime
+    for way in "${@:5}"; do
+        offload "$way" "$state"
+    done
+    lifetime=$(jq -n "($2 - $1 + 1) * ($# - 4) * ($seconds + 0.2) + 15 | ceil")
+    start_clients "$row" "$lifetime" "${@:5}"
+    for ((round = $1; round <= $2; round++)); do
+        order=tac
+        ((round % 2 == 0)) || order='cat'
+        for way in $(printf '%s\n' "${@:5}" | "$order"); do
+            ! sample "$round" "$row" "$state" "$way" || continue
+            # On a slow machine, the series outlasts its clients.
+            say "$row over $way ($state) stalled or ended; restarting the clients"
+            stop_clients
+            start_clients "$row" "$lifetime" "${@:5}"
+            within 5 sample "$round" "$row" "$state" "$way" || die "$row over $way ($state) gave no number"
+        done
+    done
+    stop_clients
+}
+
+# sample ROUND ROW STATE WAY: one line "round row state way value busy-nanoseconds" for each number. Fails if no traffic arrived.
 sample() {
-    local round=$1 row=$2 state=$3 way=$4 value before
-    offload "$way" "$state"
-    before=$(busy)
+    local round=$1 row=$2 state=$3 way=$4 value
     if [[ $row == ebpf_time ]]; then
-        value=$(program_times "$way") || die "no times of the programs of $way"
+        value=$(program_times "$way" run_client) || return
         printf '%s %s %s %s %s 0\n' "$round" ebpf_send "$state" "$way" "${value% *}" >>"$samples"
         printf '%s %s %s %s %s 0\n' "$round" ebpf_receive "$state" "$way" "${value#* }" >>"$samples"
-        return
+    else
+        value=$(client_rate "$row" "$way") || return
+        echo "$round $row $state $way $value" >>"$samples"
     fi
-    value=$("$row" "$way") || value=
-    [[ -n $value ]] || die "$row over $way ($state) gave no number"
-    printf '%s %s %s %s %s %s\n' "$round" "$row" "$state" "$way" "$value" $(($(busy) - before)) >>"$samples"
 }

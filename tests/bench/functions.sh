@@ -32,6 +32,16 @@ remove_functions() {
     done
 }
 
+# A round loads and removes sixteen functions, so this row takes fewer and longer samples than the others.
+measure_functions() {
+    local round whole
+    whole=$(jq -n "$seconds | ceil")
+    for ((round = 1; round <= rounds && round <= 15; round++)); do
+        say "functions: round $round"
+        seconds=$whole functions_round "$round"
+    done
+}
+
 # functions_round ROUND
 functions_round() {
     local kind times none=''

@@ -11,6 +11,7 @@ busy() {
 
 # Whether programs are timed; that costs each run some time, so it is on only where it is asked for.
 time_programs() {
+    : >"$samples.timed"
     printf '%s\n' "$1" >"$STATISTICS"
 }
 
@@ -19,12 +20,12 @@ program_time() {
     bpftool -j prog show id "$1" | jq -r '"\(.run_time_ns // 0) \(.run_cnt // 0)"'
 }
 
-# Nanoseconds per packet: sent, received.
+# program_times WAY [TRAFFIC]: nanoseconds per packet sent and received, while `TRAFFIC WAY` runs.
 program_times() {
     local way=$1 before after
     time_programs 1
     before="$(program_time "${program[$way-sends]}") $(program_time "${program[$way-receives]}")"
-    udp_64_byte_packets "$way" >/dev/null || { time_programs 0 && return 1; }
+    "${2:-udp_64_byte_packets}" "$way" >/dev/null || { time_programs 0 && return 1; }
     after="$(program_time "${program[$way-sends]}") $(program_time "${program[$way-receives]}")"
     time_programs 0
     awk -v before="$before" -v after="$after" 'BEGIN {
