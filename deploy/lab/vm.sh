@@ -78,12 +78,18 @@ vm_kernel() {
     name=$(apt-cache depends "$meta" | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2 }')
     [[ -n $name ]] || die "apt does not know $meta; run apt-get update"
     dir=$(realpath -m "${FABRIC_KERNELS:-${CARGO_TARGET_DIR:-$repo/target}/kernels}/$name")
-    if [[ ! -e $dir/complete ]]; then
-        say "downloading $name"
-        (mkdir -p "$dir" && cd "$dir" && apt-get -qq -o APT::Sandbox::User=root download "$name" &&
-            dpkg-deb -x ./*.deb root && rm ./*.deb && touch complete) >&2 || die "cannot download $name; try apt-get update"
+    unpack_packages "$dir" "$name"
+}
+
+# unpack_packages CACHE PACKAGE…: downloads and unpacks Debian packages once, and prints the root of their files.
+unpack_packages() {
+    if [[ ! -e $1/complete ]]; then
+        say "downloading ${*:2}"
+        (mkdir -p "$1" && cd "$1" && apt-get -qq -o APT::Sandbox::User=root download "${@:2}" &&
+            printf '%s\n' ./*.deb | xargs -I {} dpkg-deb -x {} root && rm ./*.deb && touch complete) >&2 ||
+            die "cannot download ${*:2}; try apt-get update"
     fi
-    echo "$dir/root"
+    echo "$1/root"
 }
 
 # vm_image KERNEL-DIRECTORY: writes $vm/vmlinuz and $vm/initrd.
