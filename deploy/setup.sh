@@ -28,7 +28,7 @@ usage: setup.sh [--for GROUP]…
   tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
            Podman, Chromium, Node.js, promtool, linters, cargo-deny
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
-  bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq
+  bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
 USAGE
 }
 
@@ -39,7 +39,8 @@ readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-lig
 readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation prometheus)
-readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base)
+readonly -a BENCH=(iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
+    libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)

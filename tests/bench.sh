@@ -8,7 +8,9 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
-for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet; do
+# shellcheck source=deploy/lab/vm.sh
+source "$repo/deploy/lab/vm.sh"
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet instructions; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -19,6 +21,7 @@ usage() {
     cat <<'USAGE'
 usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh datapath [OPTION…]     what the datapath is to cost, and whether it does; see datapath --help
+       tests/bench.sh instructions [OPTION…] instructions per operation, beside OVN's; see instructions --help
        tests/bench.sh state [OPTION…]        the same of replicated state and membership; see state --help
        tests/bench.sh workloads [OPTION…]    migration, failover, DHCP, DNS, CNI, large applies; see workloads --help
        tests/bench.sh services [OPTION…]     gateways, NAT and load balancers; see services --help
@@ -55,6 +58,7 @@ keep_report() {
 main() {
     case ${1:-} in
         datapath) shift && datapath "$@" ;;
+        instructions) shift && instructions "$@" ;;
         state) shift && state "$@" ;;
         workloads) shift && workloads "$@" ;;
         services) shift && services "$@" ;;
