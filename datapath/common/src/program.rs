@@ -47,6 +47,8 @@ pub const SLOT_RESET: u32 = 20;
 pub const SLOT_HOST_NAT: u32 = 21;
 /// Hands a rejected packet to the daemon.
 pub const SLOT_REJECT: u32 = 22;
+/// Pipeline stage: the megaflow cache.
+pub const SLOT_MEGAFLOW: u32 = 23;
 /// Hook: packets that an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30
 /// unused.
 pub const SLOT_TO_OUTSIDE: u32 = 24;
@@ -97,7 +99,7 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
 }
 
 /// The program of each slot that is in use.
-pub const SLOT_PROGRAMS: [(u32, &str); 24] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 25] = [
     (SLOT_ROUTER, "router"),
     (SLOT_REJECT, "reject"),
     (SLOT_FLOOD, "flood"),
@@ -115,6 +117,7 @@ pub const SLOT_PROGRAMS: [(u32, &str); 24] = [
     (SLOT_INGRESS, "ingress"),
     (SLOT_SLOW_ENDPOINT, "egress"),
     (SLOT_SLOW_UNDERLAY, "vtep"),
+    (SLOT_MEGAFLOW, "megaflow"),
     (SLOT_FROM_ENDPOINT, "from_endpoint"),
     (SLOT_TO_ENDPOINT, "to_endpoint"),
     (SLOT_FROM_UNDERLAY, "from_underlay"),

@@ -7,6 +7,7 @@
 //!  tunnel device ─► from_device ───┘
 //! ```
 //!
+//! A TCP or UDP packet first tries `megaflow`, which goes straight to `commit` if a similar connection has passed.
 //! `router` sends ICMP replies and errors, `reset` TCP resets, and `flood` BUM and non-IP frames. With a gateway or a load
 //! balancer, `dnat` precedes `forward` and `snat` follows it; `steer` takes packets from `from_outside` and transit frames.
 //!

@@ -43,6 +43,7 @@ mod from_underlay;
 mod geneve;
 mod hooks;
 mod hour;
+mod megaflows;
 mod neighbours;
 mod observation;
 mod oddities;

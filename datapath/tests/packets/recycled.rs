@@ -55,6 +55,7 @@ fn entry_of_another_flow_is_rejected() {
                 if (Flow {
                     told: own.told,
                     count: own.count,
+                    actions: own.actions,
                     ..taken
                 }) == own
                 {

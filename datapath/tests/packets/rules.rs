@@ -33,7 +33,7 @@ pub(crate) const DENY: Rule = Rule {
     action: ACTION_DENY,
     ..ALLOW
 };
-const AUDIT: Rule = Rule {
+pub(crate) const AUDIT: Rule = Rule {
     action: ACTION_AUDIT,
     ..ALLOW
 };

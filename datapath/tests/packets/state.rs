@@ -17,8 +17,9 @@ use crate::fixtures::{self, Workload};
 use crate::harness::{Context, Harness, PEERS_USED};
 
 impl Harness {
-    /// Clears the flow cache.
+    /// Clears the flow and megaflow caches.
     pub(crate) fn clear_flows(&mut self) {
+        self.clear_map::<FlowKey, Flow>("MEGAFLOWS");
         self.clear_map::<FlowKey, Flow>("FLOWS");
     }
 

@@ -93,6 +93,8 @@ pub const FLOW_CHAIN_SHIFT: u32 = 8;
 const _: () = assert!((crate::CHAIN_SLOTS << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);
 /// Only in a `Trace`: the frame was flooded.
 pub const FLOW_FLOOD: u32 = 64;
+/// Only in `MEGAFLOWS`: the checksum covers `Flow::actions`, which holds other data there.
+pub const FLOW_MEGAFLOW: u32 = 64;
 /// A cached flow refreshes its conntrack entry once in 256 jiffies, which avoids reading a clock. That is 0.26 to 2.6
 /// seconds, for a kernel `HZ` of 1000 to 100.
 pub const TICK_SHIFT: u32 = 8;

@@ -212,14 +212,6 @@ pub fn said() -> Option<Connection> {
     Some(unsafe { (*copies).connection })
 }
 
-/// The domain that was copied last.
-#[inline(always)]
-pub fn last_domain() -> Option<&'static Domain> {
-    let copies = COPIES.get_ptr(0)?;
-    // SAFETY: as in `copies!`.
-    Some(unsafe { &(*copies).domain })
-}
-
 /// The port and segment that an earlier stage copied for this packet. The port is stale for a tunnelled packet.
 #[inline(always)]
 pub fn source() -> Option<(&'static Port, &'static Segment)> {

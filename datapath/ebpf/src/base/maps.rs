@@ -219,6 +219,9 @@ pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entri
 /// Decisions.
 #[map]
 pub static FLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(131_072, 0);
+/// Decisions that hold for any port of the client.
+#[map]
+pub static MEGAFLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(8192, 0);
 
 /// What seals of decisions are made with; zero until the first one is.
 #[map]

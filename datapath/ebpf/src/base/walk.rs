@@ -31,6 +31,12 @@ pub struct Walk {
     pub ifindex: u32,
     /// Whether the decision may be cached.
     pub cache: bool,
+    /// Whether it also holds for the client's other ports.
+    pub any_client_port: bool,
+    /// It comes from the megaflow cache.
+    pub from_megaflow: bool,
+    /// The domain's `Domain::connections`, once the policy has been evaluated.
+    pub quota: u32,
     /// The sender's endpoint came from another host.
     pub moved: bool,
     /// The destination is a local station that shares addresses.
@@ -192,40 +198,47 @@ impl Walk {
     #[inline(always)]
     pub fn start() -> Option<&'static mut Self> {
         let walk = Self::resume()?;
+        walk.reset();
+        Some(walk)
+    }
+
+    /// Forgets the results for the previous packet, and reads the clock.
+    #[inline(always)]
+    pub fn reset(&mut self) {
         // SAFETY: no arguments.
         let nanoseconds = unsafe { bpf_ktime_get_coarse_ns() };
-        walk.nanoseconds = nanoseconds;
-        walk.now = (nanoseconds / NANOSECONDS) as u32;
-        walk.owner = Owner::NOBODY;
-        walk.ifindex = 0;
-        walk.answer = ANSWER_NONE;
-        walk.cache = true;
-        walk.moved = false;
-        (walk.nat.looked_up, walk.nat.floating, walk.nat.held) = (false, false, false);
+        self.nanoseconds = nanoseconds;
+        self.now = (nanoseconds / NANOSECONDS) as u32;
+        self.owner = Owner::NOBODY;
+        self.ifindex = 0;
+        self.answer = ANSWER_NONE;
+        self.cache = true;
+        (self.any_client_port, self.from_megaflow, self.quota) = (false, false, 0);
+        self.moved = false;
+        (self.nat.looked_up, self.nat.floating, self.nat.held) = (false, false, false);
         (
-            walk.nat.inbound,
-            walk.nat.outbound,
-            walk.nat.translated,
-            walk.nat.stateful,
+            self.nat.inbound,
+            self.nat.outbound,
+            self.nat.translated,
+            self.nat.stateful,
         ) = (false, false, false, false);
-        walk.nat.tracked = false;
-        walk.to_sharer = false;
-        walk.parsed = false;
-        walk.quotes = false;
-        walk.leg.then = leg::DELIVER;
-        walk.flow.flags = 0;
-        walk.flow.told = tick();
+        self.nat.tracked = false;
+        self.to_sharer = false;
+        self.parsed = false;
+        self.quotes = false;
+        self.leg.then = leg::DELIVER;
+        self.flow.flags = 0;
+        self.flow.told = tick();
         const { assert!(offset_of!(Self, flow.outer) % 4 == 0 && offset_of!(Self, gateway) % 4 == 0) };
         // SAFETY: at multiples of four bytes, as asserted.
         unsafe {
-            words::zero_address(&mut walk.flow.outer);
-            words::zero_address(&mut walk.gateway);
+            words::zero_address(&mut self.flow.outer);
+            words::zero_address(&mut self.gateway);
         }
-        walk.flood.sender = 0;
-        walk.flood.start = 0;
-        walk.flood.copied = 0;
-        walk.flood.copies = 0;
-        Some(walk)
+        self.flood.sender = 0;
+        self.flood.start = 0;
+        self.flood.copied = 0;
+        self.flood.copies = 0;
     }
 
     /// Of the packet that the program before this one walked.

@@ -175,7 +175,7 @@ pub fn keep(walk: &mut Walk, begins: bool, next: State, share: &Share) {
         let domain = walk.tuple.domain;
         // A UDP flow has proved to be more than one exchange once a packet follows in a later second.
         let exchange = next == State::TwoWay && (walk.tracked.state != next as u32 || walk.tracked.seen == walk.now);
-        let entered = quota::has_room(domain, share.opener, if exchange { EXCHANGE_FRACTION } else { 1 })
+        let entered = quota::has_room(walk, share.opener, if exchange { EXCHANGE_FRACTION } else { 1 })
             && match CONNECTIONS.insert(&walk.tuple, connection, BPF_NOEXIST.into()) {
                 Ok(()) => {
                     quota::enter(domain, share.opener);

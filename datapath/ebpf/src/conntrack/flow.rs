@@ -18,15 +18,18 @@ use crate::parse::quick::Quick;
 #[inline(always)]
 pub fn find(walk: &mut Walk, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -> Option<*mut Flow> {
     let entry = FLOWS.get_ptr_mut(&walk.key)?;
+    copy(walk, entry, ifindex, frame, outer).map(|()| entry)
+}
+
+/// Copies a cache entry into the packet context, and checks that it is valid for the packet.
+#[inline(always)]
+pub fn copy(walk: &mut Walk, entry: *const Flow, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -> Option<()> {
     // SAFETY: the kernel's entry, which this CPU does nothing else with; the walk is this CPU's.
     if !unsafe { seal::copy(entry, &raw mut walk.flow, &walk.key, ifindex) } {
         return None;
     }
     let flow = &walk.flow;
-    if !same(&flow.frame, frame) || !address::same(&flow.outer, outer) || !current(flow) {
-        return None;
-    }
-    Some(entry)
+    (same(&flow.frame, frame) && address::same(&flow.outer, outer) && current(flow)).then_some(())
 }
 
 /// Tells the flow's connection of a packet that is going to follow the decision, where it may not know; nothing if the slow

@@ -17,7 +17,6 @@ use datapath_common::{
 };
 
 use super::{limit, seal};
-use crate::base::entry;
 use crate::base::maps::ESTABLISHED;
 use crate::base::walk::Walk;
 
@@ -61,21 +60,20 @@ pub fn opener(walk: &Walk, tunnel: bool, reply: bool, here: bool) -> u32 {
 
 /// Whether the endpoint and the domain are below this fraction of their quotas.
 #[inline(never)]
-pub fn has_room(domain: u32, counts_for: u32, fraction: u64) -> bool {
+pub fn has_room(walk: &Walk, counts_for: u32, fraction: u64) -> bool {
     // SAFETY: it is set before the programs are loaded and never after.
     let capacity = Capacity(unsafe { ptr::read_volatile(&raw const CAPACITY) });
     let free = u64::from(capacity.0).saturating_sub(counted(ESTABLISHED_DOMAIN));
-    let held = counted(ESTABLISHED_DOMAIN | domain) * fraction;
+    let held = counted(ESTABLISHED_DOMAIN | walk.tuple.domain) * fraction;
     // Finished UDP exchanges must not use up the quota that an admin has set.
-    let is_limited = fraction > 1 && entry::last_domain().is_some_and(|it| it.connections != 0);
+    let is_limited = fraction > 1 && walk.quota != 0;
     !is_limited && counted(counts_for) * fraction < capacity.per_endpoint() && capacity.admits(held, free)
 }
 
-/// Whether the domain has reached the quota that an admin has set. The policy stage has just copied its entry.
+/// Whether the domain has reached the quota that an admin has set.
 #[inline(never)]
-pub fn is_exhausted(domain: u32) -> bool {
-    let quota = entry::last_domain().map_or(0, |it| it.connections);
-    quota != 0 && counted(ESTABLISHED_DOMAIN | domain) + 1 >= quota.into()
+pub fn is_exhausted(walk: &Walk) -> bool {
+    walk.quota != 0 && counted(ESTABLISHED_DOMAIN | walk.owner.domain) + 1 >= walk.quota.into()
 }
 
 /// One more.

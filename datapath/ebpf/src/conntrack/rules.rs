@@ -77,6 +77,8 @@ extern "C" fn search_step(number: u32) -> u32 {
     }
     if evaluation.in_list {
         read_rule(evaluation);
+        // Audit rules count each connection.
+        walk.any_client_port &= !evaluation.audited;
     }
     0
 }

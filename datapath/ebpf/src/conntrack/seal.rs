@@ -15,7 +15,8 @@ use core::ptr;
 
 use aya_ebpf::helpers::generated::bpf_get_prandom_u32;
 use datapath_common::{
-    FLOW_ACTIONS, FLOW_EDGE, FLOW_NAME, FLOW_SAID, FLOW_STEPS, Factors, Flow, FlowKey, LIMIT_REMOTE, remote_station,
+    FLOW_ACTIONS, FLOW_EDGE, FLOW_MEGAFLOW, FLOW_NAME, FLOW_SAID, FLOW_STEPS, Factors, Flow, FlowKey, LIMIT_REMOTE,
+    remote_station,
 };
 
 use crate::base::address;
@@ -59,7 +60,7 @@ pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: 
     // SAFETY: as above.
     unsafe { ptr::write_volatile(&raw mut (*copy).told, told) };
     // SAFETY: `copy` is valid and was written above.
-    if unsafe { (*copy).flags } & (FLOW_EDGE | FLOW_STEPS) != 0 {
+    if unsafe { (*copy).flags } & (FLOW_EDGE | FLOW_STEPS | FLOW_MEGAFLOW) != 0 {
         for index in 0..FLOW_ACTIONS {
             // SAFETY: the word is within both flows.
             let word = unsafe { ptr::read_volatile(from.add(ACTIONS + index)) };
@@ -104,7 +105,7 @@ pub fn close(walk: &mut Walk) {
         let word = unsafe { ptr::read(said.add(index)) };
         sum = add(sum, word, factors[FLOW_NAME + index]);
     }
-    if walk.flow.flags & (FLOW_EDGE | FLOW_STEPS) != 0 {
+    if walk.flow.flags & (FLOW_EDGE | FLOW_STEPS | FLOW_MEGAFLOW) != 0 {
         for index in 0..FLOW_ACTIONS {
             // SAFETY: the word is within the flow.
             let word = unsafe { ptr::read(said.add(ACTIONS + index)) };

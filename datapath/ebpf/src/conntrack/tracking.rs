@@ -65,6 +65,15 @@ pub fn lookup(walk: &mut Walk) {
     reverse(&mut walk.tuple);
 }
 
+/// Finds the connection of a TCP or UDP packet only if its responder sent it.
+#[inline(always)]
+pub fn lookup_reply(walk: &mut Walk) -> bool {
+    name(walk);
+    reverse(&mut walk.tuple);
+    (walk.tracked.reply, walk.tracked.reopens, walk.tracked.tftp) = (true, false, false);
+    found(walk)
+}
+
 /// Records the live entry for `walk.tuple`, if there is one.
 #[inline(always)]
 fn found(walk: &mut Walk) -> bool {
@@ -106,7 +115,7 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
         opinion = evaluate(walk, tunnel, here);
     }
     match opinion {
-        Opinion::Allowed if !open && quota::is_exhausted(walk.owner.domain) => Err(Reason::ConnectionQuota),
+        Opinion::Allowed if !open && quota::is_exhausted(walk) => Err(Reason::ConnectionQuota),
         Opinion::Allowed => Ok(()),
         // The daemon answers a remote sender with a RST from the local endpoint.
         Opinion::Rejected if open && !tunnel && walk.ip.tcp & RST != 0 => Ok(()),

@@ -33,6 +33,7 @@ pub fn bind(packet: &Packet, walk: &mut Walk) {
     if (legs[0] | legs[1]) & LEG_PENDING == 0 {
         return;
     }
+    walk.any_client_port = false;
     let opens = walk.tracked.state == NO_STATE || walk.is_syn() && packet.mark() & MARK_KIND != MARK_RESUME;
     let legs = [
         unfinished(legs[0], 0, opens.into()),

@@ -19,8 +19,8 @@ use crate::conntrack::flow;
 use crate::function::transit;
 use crate::output::drop::action;
 use crate::output::send;
-use crate::parse::quick;
-use crate::pipeline::chain;
+use crate::parse::quick::{self, Quick};
+use crate::pipeline::{chain, megaflow};
 
 /// At the ingress of the host side of a workload's interface.
 #[classifier]
@@ -55,7 +55,19 @@ fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
     let walk = Walk::resume()?;
     walk.key.ingress = endpoint;
     let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key)?;
-    let entry = flow::find(walk, packet.ifindex(), &addresses, &[0; 16])?;
+    if quick.is_midstream()
+        && let Some(action) = cached(packet, walk, &quick, &addresses, endpoint)
+    {
+        return Some(action);
+    }
+    walk.ifindex = packet.ifindex();
+    megaflow::enter(packet, walk, &quick, &addresses);
+    None
+}
+
+#[inline(always)]
+fn cached(packet: &mut Packet, walk: &mut Walk, quick: &Quick, addresses: &[u8; 12], endpoint: u32) -> Option<i32> {
+    let entry = flow::find(walk, packet.ifindex(), addresses, &[0; 16])?;
     let flow = &walk.flow;
     let owner = Owner {
         domain: flow.domain,
@@ -65,7 +77,7 @@ fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
         return None;
     }
     let settings = SETTINGS.get(0)?;
-    flow::tell(walk, entry, &quick, packet.len())?;
+    flow::tell(walk, entry, quick, packet.len())?;
     let flow = &walk.flow;
     let load = Load {
         v4: quick.v4,

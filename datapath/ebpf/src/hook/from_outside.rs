@@ -43,7 +43,7 @@ fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
     let walk = Walk::resume()?;
     walk.key.ingress = TRANSIT_IN | FLOW_TUNNEL;
-    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key)?;
+    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key).filter(quick::Quick::is_midstream)?;
     let entry = flow::find(walk, 0, &addresses, &address::address([packet.ifindex(), 0, 0, 0]))?;
     if quick.longest > walk.flow.mtu as usize || quick.ttl <= 1 {
         return None;

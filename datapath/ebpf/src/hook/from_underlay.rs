@@ -5,19 +5,20 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
 
-use crate::base::address;
 use crate::base::fields::{Inner, Owner};
 use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6};
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
 use crate::base::walk::Walk;
+use crate::base::{address, words};
 use crate::conntrack::flow;
 use crate::output::drop::action;
 use crate::output::{decap, device, trace};
 use crate::parse::outer::{Outer, ours};
-use crate::parse::{quick, tunnel};
-use crate::pipeline::{chain, vtep};
+use crate::parse::quick::{self, Quick};
+use crate::parse::tunnel;
+use crate::pipeline::{chain, megaflow, vtep};
 
 /// At the ingress of an underlay interface.
 #[classifier]
@@ -84,7 +85,29 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
     if start != 0 && device::needed(packet, settings, outer.geneve, walk.key.protocol) {
         return Some(TC_ACT_UNSPEC);
     }
-    let entry = flow::find(walk, 0, &addresses, &outer.source)?;
+    if quick.is_midstream()
+        && let Some(action) = cached(packet, walk, &quick, &addresses, (outer, start), settings)
+    {
+        return Some(action);
+    }
+    let arrival = &mut walk.arrival;
+    (arrival.vni, arrival.start, arrival.by_device) = (vni, start as u32, start == 0);
+    (arrival.geneve, arrival.v4, arrival.ecn) = (outer.geneve, outer.v4, outer.ecn);
+    (walk.ifindex, walk.flow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
+    megaflow::enter(packet, walk, &quick, &addresses);
+    None
+}
+
+#[inline(always)]
+fn cached(
+    packet: &mut Packet,
+    walk: &mut Walk,
+    quick: &Quick,
+    addresses: &[u8; 12],
+    (outer, start): (&Outer, usize),
+    settings: &Settings,
+) -> Option<i32> {
+    let entry = flow::find(walk, 0, addresses, &outer.source)?;
     let flow = &walk.flow;
     if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
         return None;
@@ -92,7 +115,7 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
     if start != 0 && device::must_decapsulate(packet, settings, flow, quick.v4 == outer.v4) {
         return Some(TC_ACT_UNSPEC);
     }
-    flow::tell(walk, entry, &quick, packet.len() - start as u32)?;
+    flow::tell(walk, entry, quick, packet.len() - start as u32)?;
     let flow = &walk.flow;
     let inner = Inner {
         start,
@@ -108,7 +131,7 @@ pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, setting
         endpoint: flow.endpoint,
     };
     if flow.flags & chain::INDIRECT != 0 {
-        let result = chain::arrive_fast(packet, walk, &inner, &quick, owner);
+        let result = chain::arrive_fast(packet, walk, &inner, quick, owner);
         return Some(action(result, owner, length));
     }
     let result: Result<Verdict, Reason> = decap::follow(packet, flow, &inner, settings);

@@ -49,7 +49,7 @@ pub fn ask(packet: &Packet, walk: &mut Walk, port: &Port, frame: &Ethernet) -> R
 
 /// What is asked for. Fragments are none of user space's business.
 #[inline(always)]
-fn rule(walk: &Walk, vni: u32) -> Option<&'static PuntRule> {
+pub fn rule(walk: &Walk, vni: u32) -> Option<&'static PuntRule> {
     if walk.ip.is(IP_FRAGMENT) {
         return None;
     }

@@ -84,6 +84,12 @@ pub fn state(tuple: &ConnectionKey, now: u32) -> Found {
     }
 }
 
+/// Whether any of the maps has the key.
+#[inline(never)]
+pub fn exists(key: &ConnectionKey) -> bool {
+    TRANSLATIONS.get_ptr(key).is_some() || NAT_HALF_OPEN.get_ptr(key).is_some() || NAT_CROWDED.get_ptr(key).is_some()
+}
+
 /// Copies an entry and returns whether it is in `TRANSLATIONS`.
 #[inline(never)]
 fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {

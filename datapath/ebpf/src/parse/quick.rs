@@ -1,7 +1,7 @@
 //! A glance at an IP packet, for the fast path: what is out of the ordinary is none of its business, and not even why.
 
 use datapath_common::FlowKey;
-use datapath_common::connection::{ACK, FIN, FLAGS};
+use datapath_common::connection::{ACK, FIN, FLAGS, sane};
 use datapath_common::entropy::Entropy;
 
 use super::icmp::{ECHO_REPLY, ECHO_REPLY6, ECHO_REQUEST, ECHO_REQUEST6};
@@ -24,11 +24,17 @@ pub struct Quick {
     pub ttl: u8,
     /// The longest IP packet in it: of itself, or of a super-packet's segments.
     pub longest: usize,
-    /// Of TCP, ACK or FIN|ACK; of all others ACK.
+    /// The flags of TCP; ACK for all other protocols.
     pub flags: u32,
 }
 
 impl Quick {
+    /// Whether the flow cache may forward it. A SYN or RST must pass conntrack.
+    #[inline(always)]
+    pub fn is_midstream(&self) -> bool {
+        self.flags & !FIN == ACK
+    }
+
     /// What spreads the flow over the underlay's paths.
     #[inline(always)]
     pub fn entropy(&self, key: &FlowKey) -> Entropy {
@@ -144,7 +150,7 @@ fn upper(
     if number == protocol::TCP {
         packet.linear(at + size_of::<Tcp>()).ok()?;
         quick.flags = u32::from(packet.at::<Tcp>(at).ok()?.flags) & FLAGS;
-        if quick.flags & !FIN != ACK {
+        if quick.flags != ACK && !sane(quick.flags) {
             return None;
         }
     }

@@ -4,8 +4,8 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, Reason};
 
-use super::chain;
 use super::finish::finish;
+use super::{chain, megaflow};
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner};
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
@@ -20,7 +20,7 @@ use crate::output::{decap, encap, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::answer;
 
-/// Called by `forward`, and by `chain`, which cached flows pass too.
+/// Called by `forward` and `megaflow`, and by `chain`, which cached flows pass too.
 #[classifier]
 #[inline(always)]
 pub fn commit(ctx: TcContext) -> i32 {
@@ -41,6 +41,8 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         walk.pending.load.fast
     };
     if !cached && icmp::kind(&walk.ip) != Kind::Error {
+        // From here on, `cache` also depends on the connection's state.
+        walk.any_client_port &= walk.cacheable();
         tracking::commit(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0);
         if walk.nat.stateful {
             entries::follow_connection(walk);
@@ -57,7 +59,7 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     // A packet that a function drops still updates its connection, as it does on the fast path.
     chain::verdict(walk)?;
     if !cached {
-        if icmp::kind(&walk.ip) != Kind::Error {
+        if icmp::kind(&walk.ip) != Kind::Error && !walk.from_megaflow {
             legs::bind(packet, walk);
         }
         if walk.flow.flags & (FLOW_STEPS | FLOW_ENCAPSULATE | FLOW_EDGE) == FLOW_STEPS | FLOW_ENCAPSULATE
@@ -72,6 +74,9 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             return Err(Reason::Mtu);
         }
         flow::remember(walk);
+        if walk.any_client_port {
+            megaflow::remember(walk);
+        }
     }
     if walk.flow.flags & (FLOW_EDGE | FLOW_STEPS) != 0 {
         return legs::send(packet, walk);

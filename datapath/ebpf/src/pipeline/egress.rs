@@ -94,6 +94,7 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             None => group::plain(packet, walk, port, segment, &frame, true),
         };
     }
+    walk.any_client_port = true;
     tail_call::next(packet, SLOT_FORWARD)
 }
 

@@ -90,10 +90,12 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
         tracking::authorize(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
     }
     if walk.to_sharer && !walk.nat.translated && routed(segment, &Ethernet::with(walk.flow.leaves, 0)) {
+        walk.any_client_port = false;
         service::resolve(packet, walk);
     }
     prepare_output(packet, walk)?;
     if walk.nat.translated || walk.nat.outbound {
+        walk.any_client_port = false;
         return tail_call::next(packet, SLOT_SNAT);
     }
     chain_or_commit(packet, walk)
@@ -103,6 +105,7 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
 #[inline(always)]
 pub fn chain_or_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if chain::wants(walk)? {
+        walk.any_client_port = false;
         chain::prepare(walk);
         return tail_call::next(packet, SLOT_CHAIN);
     }

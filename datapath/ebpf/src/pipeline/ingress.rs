@@ -53,6 +53,7 @@ fn try_ingress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
         group::inside(walk, payload == Payload::Neighbour);
         return plain(walk, segment, &frame);
     }
+    walk.any_client_port = true;
     tail_call::next(packet, SLOT_FORWARD)
 }
 

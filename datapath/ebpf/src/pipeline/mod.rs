@@ -12,6 +12,7 @@ pub(crate) mod flood;
 pub(crate) mod forward;
 pub(crate) mod host_nat;
 pub(crate) mod ingress;
+pub(crate) mod megaflow;
 pub(crate) mod reject;
 pub(crate) mod reset;
 pub(crate) mod router;

@@ -172,6 +172,7 @@ fn owner(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
 /// One of the route's next hops, always the same for a flow and its ICMP errors.
 #[inline(always)]
 fn via(walk: &mut Walk, route: &Route) -> Result<(), Reason> {
+    walk.any_client_port &= route.hops == 1;
     let Some(hop) = hop(route.set, transport::connection_entropy(walk).hop(route.hops)) else {
         return Err(no_host(walk));
     };

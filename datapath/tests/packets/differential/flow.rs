@@ -53,10 +53,29 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// Generates all packets of a random flow.
+/// Generates all packets of a random flow, and sometimes of similar ones, which meet its megaflow cache entries.
 pub(crate) fn random(rng: &mut Rng, world: &World) -> Vec<TestPacket> {
-    let flow = Flow::random(rng, world);
-    let mut sent = Vec::new();
+    let mut flow = Flow::random(rng, world);
+    let mut sent = packets(rng, &flow);
+    while let FlowProtocol::Tcp(source, destination) | FlowProtocol::Udp(source, destination) = &mut flow.protocol
+        && rng.percent(40)
+    {
+        *if source > destination {
+            &mut *source
+        } else {
+            &mut *destination
+        } = rng.between(1024, 65_535) as u16;
+        if rng.percent(30) {
+            std::mem::swap(source, destination);
+            flow.ends.reverse();
+        }
+        sent.extend(packets(rng, &flow));
+    }
+    sent
+}
+
+fn packets(rng: &mut Rng, flow: &Flow<'_>) -> Vec<TestPacket> {
+    let (world, mut sent) = (flow.world, Vec::new());
     for _ in 0..rng.below(4) {
         sent.extend(flow.neighbour(rng));
     }

@@ -121,7 +121,7 @@ fn programs_match_the_model() {
     assert_all_happened(&statistics);
     let (fast, packets) = (statistics.fast, statistics.packets);
     assert!(
-        packets < PACKETS || fast * 2 >= packets,
+        packets < PACKETS || fast * 5 >= packets * 2,
         "only {fast} of {packets} by the fast path"
     );
 }
