@@ -1,6 +1,6 @@
 //! Verifies certificates against the cluster's trusted roots: normally one, and two during a CA rotation.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,8 @@ pub struct Roots {
     verifier: Arc<dyn ClientCertVerifier>,
     /// One verifier per root, to find out which root signed a certificate.
     per_root: Vec<(Bytes, Arc<dyn ClientCertVerifier>)>,
+    /// The last certificate that [`Self::signer`] has verified, and its root's index. A node asks for its own twice a second.
+    last_signed: Arc<Mutex<(Vec<u8>, Option<usize>)>>,
 }
 
 impl Roots {
@@ -32,6 +34,7 @@ impl Roots {
             verifier: verifier(store.clone())?,
             store,
             per_root: roots.iter().map(alone).collect::<Result<_, PkiError>>()?,
+            last_signed: Arc::default(),
         })
     }
 
@@ -71,12 +74,15 @@ impl Roots {
     /// The root (DER) that signed a node's certificate (DER), ignoring expiry.
     #[must_use]
     pub fn signer(&self, der: &[u8]) -> Option<&Bytes> {
-        let at = UnixTime::since_unix_epoch(Leaf::parse(der).ok()?.not_before);
-        let signed = |verifier: &Arc<dyn ClientCertVerifier>| {
-            verifier.verify_client_cert(&CertificateDer::from(der), &[], at).is_ok()
-        };
-        let found = self.per_root.iter().find(|(_, verifier)| signed(verifier));
-        found.map(|(root, _)| root)
+        let mut last = self.last_signed.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.0 != der {
+            let at = UnixTime::since_unix_epoch(Leaf::parse(der).ok()?.not_before);
+            let signed = |verifier: &Arc<dyn ClientCertVerifier>| {
+                verifier.verify_client_cert(&CertificateDer::from(der), &[], at).is_ok()
+            };
+            *last = (der.to_vec(), self.per_root.iter().position(|(_, it)| signed(it)));
+        }
+        self.per_root.get(last.1?).map(|(root, _)| root)
     }
 
     fn verify_chain(&self, der: &[u8], at: Duration) -> Result<(), PkiError> {
