@@ -46,12 +46,13 @@ impl Replies {
         port: PortId,
         request: &Request<'_>,
     ) -> Result<(), Reason> {
-        let Payload::Tcp { packet, .. } = request.payload else {
+        let Payload::Tcp { packet, syn } = request.payload else {
             return Err(Reason::ServiceMalformed);
         };
         let Some(check) = self.lock().get(&(port, request.reply)).cloned() else {
             Connection::refuse(sender.clone(), port, request.reply, packet);
-            return Err(Reason::RouterPort);
+            // A late reply to a check is not the workload's fault, so it is not counted as a drop.
+            return if syn { Err(Reason::RouterPort) } else { Ok(()) };
         };
         check.try_send(packet.to_vec()).map_err(|_| Reason::ServiceBusy)
     }
