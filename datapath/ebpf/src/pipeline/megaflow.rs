@@ -9,12 +9,12 @@ use aya_ebpf::programs::TcContext;
 use datapath_common::connection::{ACK, RST, SYN, State, TFTP_PORT};
 use datapath_common::observe::Matches;
 use datapath_common::{
-    Actions, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_MEGAFLOW, FLOW_REPLY, FLOW_ROUTED, LIMIT_SLOW, SEGMENT_NAT,
+    Actions, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_MEGAFLOW, FLOW_REPLY, FLOW_ROUTED, LIMIT_SLOW, Reason, SEGMENT_NAT,
     SLOT_COMMIT, SLOT_MEGAFLOW, SLOT_SLOW_ENDPOINT,
 };
 
 use super::{chain, vtep};
-use crate::base::fields::{Inner, Load, NO_STATE};
+use crate::base::fields::{Inner, Load, NO_STATE, Owner};
 use crate::base::headers::{ETHERNET, MacWords, protocol};
 use crate::base::maps::{MEGAFLOWS, SETTINGS};
 use crate::base::nat::reverse_into;
@@ -23,10 +23,10 @@ use crate::base::walk::{IP_V4, NO_ICMP, Walk, tick};
 use crate::base::words::copy;
 use crate::base::{address, entry, tail_call};
 use crate::conntrack::{flow, limit, quota, seal, tracking};
-use crate::hook::stub;
 use crate::local::punt;
 use crate::nat::{balance, entries};
 use crate::output::device;
+use crate::output::drop::action;
 use crate::output::encap::Tunnel;
 use crate::parse::quick::Quick;
 use crate::parse::transport;
@@ -115,7 +115,8 @@ pub fn megaflow(ctx: TcContext) -> i32 {
             tail_call::call(&ctx, SLOT_SLOW_ENDPOINT);
         }
     }
-    stub::no_program(&ctx)
+    let owner = entry::port(packet.ifindex()).map_or(Owner::NOBODY, Owner::of);
+    action(Err(Reason::NoProgram), owner, packet.len())
 }
 
 /// Fills the packet context from the packet's entry, if it has a valid one.
