@@ -5,6 +5,8 @@
 make_ovn() {
     local n
     make_hosts
+    # Open vSwitch 3.1 handles no upcalls if it starts within ten seconds of boot.
+    sleep 10
     start_ovn_central
     ovn-nbctl lr-add core
     for n in 1 2; do
