@@ -7,11 +7,13 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, ValueEnum};
 use nix::sched::{CloneFlags, setns};
+
+use crate::change::now;
 
 const MEGABYTE: usize = 1 << 20;
 const CHUNK: usize = 1 << 17;
@@ -106,7 +108,7 @@ fn measure(options: &Options, mut operation: impl FnMut() -> Result<IpAddr>) -> 
     let mut times = Vec::new();
     for _ in 0..options.batches {
         sleep(Duration::from_millis(options.pause_ms));
-        let began = Instant::now();
+        let began = now();
         for _ in 0..options.count {
             peer = operation()?;
         }
