@@ -195,16 +195,20 @@ fn connections(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
 
 /// More requests than the daemon handles at once, whose bodies never arrive.
 fn requests(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
-    // Handshakes are limited per client address, so the tenant has its own.
-    let urls = "https://192.0.2.1:7791/v1/apply?[1-260]";
-    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate --parallel-max 260 --interface 127.0.0.2 \
+    let urls = "https://192.0.2.1:7791/v1/apply?[1-44]";
+    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate \
         --retry 30 --retry-all-errors --retry-delay 1 -d {} -H Content-Length:99";
-    let curl = Running::start(hog.shell.command("curl", &format!("{options} {urls}")))?;
+    // Handshakes are limited per client address. From only one, requests would time out as fast as they connect.
+    let start = |host| {
+        let arguments = format!("{options} --interface 127.0.0.{host} {urls}");
+        Running::start(hog.shell.command("curl", &arguments))
+    };
+    let curls = (2..8).map(start).collect::<Result<Vec<_>>>()?;
     eventually("the user is refused", || {
         ensure!(hog.shell.ok("get domains").is_err(), "it has a connection left");
         Ok(())
     })?;
-    Ok(Box::new(curl))
+    Ok(Box::new(curls))
 }
 
 fn captures(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
