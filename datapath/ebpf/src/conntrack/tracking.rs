@@ -209,7 +209,9 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
     }
     let share = Share {
         // An established connection is in an LRU map if `CONNECTIONS` had no room.
-        stays: state.is_some_and(State::permanent) && CONNECTIONS.get_ptr(&walk.tuple).is_some(),
+        stays: state.is_some_and(State::permanent)
+            && walk.tracked.endpoint != CROWD
+            && (walk.tracked.endpoint != 0 || CONNECTIONS.get_ptr(&walk.tuple).is_some()),
         crowded: walk.tracked.endpoint == CROWD,
         counts_for: walk.tracked.endpoint,
         opener: quota::opener(walk, tunnel, reply, here),
@@ -218,10 +220,10 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
         return keep(walk, state.is_none(), next, &share);
     }
     walk.cache &= share.stays || !share.crowded;
-    if state == Some(next) {
-        refresh(walk);
-    } else {
+    if state != Some(next) {
         turn(walk, next, &share);
+    } else if walk.tracked.seen != walk.now {
+        refresh(walk);
     }
 }
 
