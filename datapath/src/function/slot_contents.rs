@@ -18,28 +18,31 @@ pub(crate) struct SlotContents {
 }
 
 impl SlotContents {
-    fn read(maps: &Maps) -> Result<Self, Error> {
+    /// Reads the functions, and the programs of their slots and of `slots`. Listing a program array would take two system
+    /// calls for each of its 16,384 slots.
+    fn read(maps: &Maps, slots: impl Iterator<Item = u32>) -> Result<Self, Error> {
         let mut functions = maps.functions.read()?;
         // The programs increment this counter, so ignore it.
         functions.values_mut().for_each(|function| function.failures = 0);
-        Ok(Self {
-            functions,
-            programs: maps.chain.read()?,
-        })
+        let mut programs = BTreeMap::new();
+        for slot in slots.chain(functions.keys().copied()) {
+            programs.extend(maps.chain.get(&slot)?.map(|id| (slot, id)));
+        }
+        Ok(Self { functions, programs })
     }
 }
 
 impl Functions {
     /// Records the current content of the slots as the expected one.
     pub(crate) fn record_slots(&mut self, state: &MapState) -> Result<(), Error> {
-        self.expected = SlotContents::read(&state.maps)?;
+        self.expected = SlotContents::read(&state.maps, std::iter::empty())?;
         Ok(())
     }
 
     /// Repairs slots that another process modified, and returns the names of the affected maps. A program that the
     /// kernel has freed cannot be restored: its slot counts as failed until the function is loaded again.
     pub(crate) fn repair(&mut self, state: &MapState) -> Result<Vec<&'static str>, Error> {
-        let found = SlotContents::read(&state.maps)?;
+        let found = SlotContents::read(&state.maps, self.expected.programs.keys().copied())?;
         let mut mended = Vec::new();
         if found.functions != self.expected.functions {
             let (wrong, strange) = difference(&found.functions, &self.expected.functions);

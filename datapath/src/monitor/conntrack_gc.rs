@@ -16,6 +16,8 @@ use crate::sys::bpf_syscall::Cursor;
 
 /// Number of steps to skip between two scans.
 const PAUSE_STEPS: u32 = 30;
+/// Number of further steps to skip while no connection is counted. A scan visits every bucket, even of an empty table.
+const IDLE_STEPS: u32 = 600;
 /// Approximate number of connections examined per step.
 const BATCH: usize = 16_384;
 
@@ -25,6 +27,8 @@ pub(crate) struct ConntrackGc {
     cursor: Cursor,
     /// Steps until the next scan begins.
     pause: u32,
+    /// Further steps to skip if no connection is counted.
+    skips_left: u32,
     /// Observations of each `ESTABLISHED` counter during this scan.
     tallies: BTreeMap<u32, Tally>,
     /// Whether the counters have been sampled in this scan.
@@ -59,6 +63,10 @@ impl ConntrackGc {
             self.pause -= 1;
             return Ok(0);
         }
+        if !self.sampled && self.skips_left > 0 && maps.established.get(&ESTABLISHED_DOMAIN)?.is_none() {
+            self.skips_left -= 1;
+            return Ok(0);
+        }
         let mut scanned = 0;
         let mut removed = 0;
         self.sample(&maps.established.read()?);
@@ -91,6 +99,7 @@ impl ConntrackGc {
             maps.established.remove(&gone).map_err(|stopped| stopped.error)?;
             *self = Self {
                 pause: PAUSE_STEPS,
+                skips_left: IDLE_STEPS,
                 ..Self::default()
             };
         }
