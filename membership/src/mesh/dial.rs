@@ -25,8 +25,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        let is_idle = shared.dialer().is_idle();
         tokio::select! {
-            _ = ticks.tick() => {}
+            _ = ticks.tick(), if !is_idle => {}
+            () = shared.dial_wanted.notified(), if is_idle => continue,
             () = shared.stop.cancelled() => return,
         }
         let due = shared.dialer().due(wallclock::monotonic());

@@ -133,6 +133,11 @@ impl Dialer {
         peer.state = State::Waiting(now + ceiling / 2 + jitter(ceiling / 2, rng));
     }
 
+    /// Whether every peer is connected.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.peers.values().all(|peer| matches!(peer.state, State::Connected))
+    }
+
     /// The peers to dial at `now`, each with the address to try.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<(NodeId, SocketAddr)> {
         let mut due = Vec::new();

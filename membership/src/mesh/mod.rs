@@ -173,6 +173,8 @@ struct Shared {
     wire: Versions,
     cluster_version: AtomicU16,
     dialer: Mutex<Dialer>,
+    /// Wakes the dialling task when a peer starts waiting to be dialled.
+    dial_wanted: tokio::sync::Notify,
     events: mpsc::Sender<Event>,
     gossip: Arc<Queue<(NodeId, Bytes)>>,
     gossip_limiter: Mutex<GossipRateLimiter>,
@@ -214,6 +216,7 @@ impl Mesh {
             wire,
             cluster_version: AtomicU16::new(agreed),
             dialer: Mutex::new(Dialer::new(key.id())),
+            dial_wanted: tokio::sync::Notify::new(),
             events,
             gossip: Arc::new(Queue::new(GOSSIP_INBOX_BOUNDS)),
             gossip_limiter: Mutex::default(),
@@ -275,6 +278,7 @@ impl Mesh {
     /// Sets the members and their addresses. This node itself may be included.
     pub(crate) fn set_members(&self, members: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.0.dialer().set_members(members, wallclock::monotonic());
+        self.0.dial_wanted.notify_one();
     }
 
     /// Replaces the hints: fallback addresses for members that are unreachable at those in their records.
@@ -473,6 +477,7 @@ impl Shared {
             self.dialer()
                 .disconnected(peer, wallclock::monotonic(), &mut rand::rng());
         }
+        self.dial_wanted.notify_one();
         self.counters.add(Counter::LinksDown);
         self.emit(Event::Down(peer)).await;
     }

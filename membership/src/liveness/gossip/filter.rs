@@ -7,7 +7,7 @@
 //!  message  b053 u16 | version 1 u8 | kind u8 | body             numbers are little-endian
 //!           0 syn      digest | cluster id string
 //!           1 syn-ack  digest | delta
-//!           2 ack      delta
+//!           2 ack      delta                              only older releases send it
 //!  digest   blocks of entries          delta     blocks; here always none
 //!  blocks   { 1 u8 | length u16 | zstd } or { 2 u8 | length u16 | plain } … 0 u8
 //!  entry    node string | generation u64 | 4 u8, ip or 6 u8, ip | port u16 |
@@ -115,6 +115,27 @@ pub(crate) fn filter_message(
     }
     let message = write(kind, cluster, &kept);
     Ok(Filtered { message, dropped })
+}
+
+/// Converts an outgoing message of version 0, whose digest is a count and plain entries, to the version that peers accept.
+/// chitchat's own encoding of that version always compresses.
+pub(crate) fn to_version_1(message: Bytes) -> Option<Bytes> {
+    let mut rest = Reader(&message);
+    let [_, _, 0, kind @ (SYN | SYN_ACK)] = rest.array().ok()? else {
+        return Some(message);
+    };
+    let count = rest.u16().ok()?;
+    let digest = rest.take(usize::from(count) * ENTRY_LEN).ok()?;
+    let length = u16::try_from(digest.len()).ok()?.to_le_bytes();
+    let parts: [&[u8]; 6] = [
+        &MAGIC.to_le_bytes(),
+        &[VERSION, kind, PLAIN],
+        &length,
+        digest,
+        &[END],
+        rest.0,
+    ];
+    Some(parts.concat().into())
 }
 
 /// The latest generation of each node in a digest, and the number of entries with an invalid ID or address.
@@ -270,6 +291,18 @@ pub(crate) mod tests {
 
     pub(crate) fn node(n: u8) -> NodeId {
         NodeId::of_key(&[n; 32])
+    }
+
+    #[test]
+    fn version_0_is_converted_without_compression() {
+        let kept = [(node(1), beat(3, 4)), (node(2), beat(5, 6))];
+        let mut message = [&MAGIC.to_le_bytes()[..], &[0, SYN, 2, 0]].concat();
+        kept.iter()
+            .for_each(|(node, beat)| write_entry(&mut message, *node, *beat));
+        write_string(&mut message, CLUSTER);
+        let expected = write(SYN, CLUSTER, &kept);
+        assert_eq!(to_version_1(message.into()), Some(expected.clone()));
+        assert_eq!(to_version_1(expected.clone()), Some(expected));
     }
 
     fn beat(generation: u64, heartbeat: u64) -> Heartbeat {

@@ -115,6 +115,11 @@ impl HeartbeatValidator {
         }
     }
 
+    /// The number of other members.
+    pub(crate) fn peers(&self) -> usize {
+        self.members.len()
+    }
+
     /// Whether pacing allows starting an exchange with a node.
     pub(crate) fn should_initiate(&mut self, node: NodeId) -> bool {
         self.poked.remove(&node) || self.pace.should_initiate(self.members.len() + 1)

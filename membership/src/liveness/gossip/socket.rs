@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
-use chitchat::{ChitchatEnvelope, ChitchatMessage};
+use chitchat::{ChitchatEnvelope, ChitchatMessage, ProtocolVersion};
 use tokio::time::timeout_at;
 
 use super::address;
@@ -22,6 +22,9 @@ use crate::wallclock;
 
 /// Timeout for decoding a message, far above loopback latency. Loopback loses datagrams only under memory pressure.
 const LOOPBACK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Up to this many members, a digest fits in one packet without compression.
+const UNCOMPRESSED_MEMBERS_MAX: usize = 16;
 
 /// Sends gossip to a member. Must not block.
 pub(crate) type Send = dyn Fn(NodeId, Bytes) + std::marker::Send + Sync;
@@ -109,6 +112,15 @@ impl MeshSocket {
         }
     }
 
+    /// Selects version 0, which chitchat does not compress, in a small cluster.
+    fn with_cheapest_version(&self, envelope: ChitchatEnvelope) -> ChitchatEnvelope {
+        let version = match self.transport.validator().peers() {
+            ..UNCOMPRESSED_MEMBERS_MAX => ProtocolVersion::V0,
+            _ => ProtocolVersion::V1,
+        };
+        ChitchatEnvelope { version, ..envelope }
+    }
+
     /// Waits for the codec's next result. An error ends the gossip task, but no peer is blamed.
     async fn decoded(&mut self, deadline: tokio::time::Instant) -> anyhow::Result<Option<ChitchatEnvelope>> {
         let decoded = match timeout_at(deadline, self.codec.decoded()).await {
@@ -133,10 +145,13 @@ impl Socket for MeshSocket {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         };
         let opening = matches!(envelope.message, ChitchatMessage::Syn { .. });
-        if opening && !self.transport.validator().should_initiate(node) {
+        // An ack carries only keys, which Fabric does not gossip.
+        let is_empty = matches!(envelope.message, ChitchatMessage::Ack { .. });
+        if is_empty || opening && !self.transport.validator().should_initiate(node) {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         }
-        let Some(bytes) = self.codec.encode(envelope).await? else {
+        let envelope = self.with_cheapest_version(envelope);
+        let Some(bytes) = self.codec.encode(envelope).await?.and_then(filter::to_version_1) else {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         };
         let num_bytes_sent = bytes.len();
