@@ -12,8 +12,14 @@ use fabric_node::{daemon, node_args};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+fn main() -> ExitCode {
+    // Huge pages multiply the resident size of a small heap. The daemon also works with them.
+    let _unsupported = nix::sys::prctl::set_thp_disable(true);
+    run()
+}
+
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn run() -> ExitCode {
     let cli = node_args::Cli::parse();
     match daemon::main(cli, &mut std::io::stdout()).await {
         Ok(()) => Exit::Done.into(),
