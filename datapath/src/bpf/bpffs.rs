@@ -8,6 +8,7 @@
 //!                                                  functions, connections, counters, local IDs
 //!                          /former/CONNECTIONS …   persistent maps with other sizes, until their entries are copied
 //!                          /stages/<map id>        the pipeline stages of the active load
+//!                          /outer/STATIONS …       the outer arrays of resizable maps, only during a load
 //!                          /hooks/<ifindex>-<program>-<mechanism>     an attachment: the tcx link, or with clsact
 //!                                                  the program
 //!                          /qdiscs/<ifindex>/      marks a clsact qdisc that we added to this interface
@@ -69,8 +70,20 @@ impl Pins {
         self.node.join("state")
     }
 
-    fn former(&self) -> PathBuf {
+    pub(crate) fn former(&self) -> PathBuf {
         self.node.join("former")
+    }
+
+    /// Temporary pins of the outer arrays of resizable maps.
+    pub(crate) fn outer(&self) -> PathBuf {
+        self.node.join("outer")
+    }
+
+    pub(crate) fn clear_outer(&self) -> Result<(), Error> {
+        match fs::remove_dir_all(self.outer()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(Error::file("remove the pins", self.outer())),
+        }
     }
 
     pub(crate) fn stages(&self) -> PathBuf {

@@ -1,5 +1,6 @@
 //! Loads the programs into their tail-call slots.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -15,9 +16,10 @@ use datapath_common::{
 use super::attach::Hook;
 use super::bpffs::{Pins, entries};
 use super::features::KernelFeatures;
-use super::lru;
 use super::maps::{self, Maps};
 use super::object::{self, OBJECT};
+use super::resizable::ResizableMaps;
+use super::sizes;
 use crate::error::Error;
 use crate::lower::LocalVtep;
 use crate::sys::grace;
@@ -38,27 +40,29 @@ pub(crate) fn load(
     capacity: Capacity,
 ) -> Result<Loaded, Error> {
     pins.create()?;
-    let enlarged = lru::enlarged(aya::util::nr_cpus().unwrap_or(1));
+    let cpus = aya::util::nr_cpus().map_or(1, |cpus| cpus as u32);
+    let definitions = sizes::definitions(capacity, cpus)?;
+    let resizable = ResizableMaps::open(&definitions, pins, cpus)?;
     let mut loader = EbpfLoader::new();
-    for (name, size) in &enlarged {
-        loader.map_max_entries(name, *size);
+    for (name, map) in &definitions {
+        loader.map_max_entries(name, map.max_entries());
     }
-    for (name, size) in maps::sized_by(capacity) {
-        loader.map_max_entries(name, size);
-    }
-    let pinned: Vec<_> = maps::object_pins(pins).collect();
+    // An outer array takes the place of its map. Its pin exists only because the loader accepts no descriptors.
+    let pinned: BTreeMap<_, _> = maps::object_pins(pins).chain(resizable.pin_outer(pins)?).collect();
     for (name, path) in &pinned {
         loader.map_pin_path(name, path);
     }
     loader.override_global("CAPACITY", &capacity.0, true);
+    loader.override_global("RESIZABLE", &1_u32, true);
     let mut ebpf = loader.load(OBJECT)?;
+    pins.clear_outer()?;
     for hook in Hook::ALL {
         load_program(&mut ebpf, hook.stub())?;
     }
     for (_, program) in SLOT_PROGRAMS {
         load_program(&mut ebpf, program)?;
     }
-    let mut maps = Maps::open(&ebpf, pins)?;
+    let mut maps = Maps::open(&ebpf, resizable, pins)?;
     write_settings(&mut maps, kernel, local)?;
     for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| !is_hook(*slot)) {
         fill_slot(&ebpf, slot, program)?;

@@ -76,7 +76,12 @@ impl Datapath {
 
     /// Opens the translation maps for use on another thread.
     pub fn nat_tables(&self) -> Result<NatTables, Error> {
-        NatTables::open(&self.stubs.ebpf, self.edges.shared.clone(), self.service_sender()?)
+        NatTables::open(
+            &self.stubs.ebpf,
+            &self.state.maps.resizable,
+            self.edges.shared.clone(),
+            self.service_sender()?,
+        )
     }
 
     /// Programs a domain's gateways and load balancers. Returns the number of map operations.

@@ -17,6 +17,7 @@ use overlay::view::edge::PortBlock;
 
 use super::datapath::Datapath;
 use crate::bpf::maps::Maps;
+use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::lower::flag;
 use crate::monitor::conntrack_gc::{counter_value, is_expired, milliseconds, seconds};
@@ -148,6 +149,7 @@ impl Datapath {
                 entries.push((key, fin));
             }
         }
+        self.allocate_for(Usage::Nat, closed)?;
         map.put(&entries).map_err(|stopped| stopped.error)
     }
 
@@ -193,11 +195,21 @@ impl Datapath {
         });
         let (permanent, others): (Vec<_>, Vec<_>) =
             entries.partition(|(_, it)| matches!(maps.connections.get(&it.connection), Ok(Some(_))));
+        self.allocate_for(Usage::Chains, &permanent)?;
+        self.allocate_for(Usage::Chains, &others)?;
         maps.step_flows
             .remove(&Vec::from_iter(others.iter().map(|(key, _)| *key)))
             .and_then(|()| maps.step_half_open.put(&others))
             .and_then(|()| maps.step_flows.put(&permanent))
             .map_err(|stopped| stopped.error)
+    }
+
+    /// State may arrive before this host has programmed the feature.
+    fn allocate_for<T>(&self, usage: Usage, entries: &[T]) -> Result<(), Error> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.state.maps.resizable.allocate(usage)
     }
 
     /// Installs translations. Their connections must have been imported before.
@@ -231,6 +243,7 @@ impl Datapath {
             };
             into.extend([(original, entry), (reply, opposite)]);
         }
+        self.allocate_for(Usage::Nat, translations)?;
         maps.translations
             .remove(&Vec::from_iter(others.iter().map(|(key, _)| *key)))
             .and_then(|()| maps.nat_half_open.put(&others))

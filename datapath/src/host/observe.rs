@@ -14,13 +14,13 @@ use crate::table::ids::Name;
 impl Datapath {
     /// Opens a reader of connections, drop samples and traces that other threads can use.
     pub fn observer(&self) -> Result<Observer, Error> {
-        Observer::open(&self.stubs.ebpf)
+        Observer::open(&self.stubs.ebpf, &self.state.maps.resizable)
     }
 
     /// Starts reporting connections, until the datapath is opened again.
     pub fn flow_events(&mut self) -> Result<FlowEvents, Error> {
-        self.set_flag(OBSERVE_FLOWS, true)?;
-        FlowEvents::open(&self.stubs.ebpf)
+        let events = FlowEvents::open(&self.stubs.ebpf, &self.state.maps.resizable)?;
+        self.set_flag(OBSERVE_FLOWS, true).map(|()| events)
     }
 
     /// Tells the programs whether any live trace or capture is running.

@@ -44,6 +44,9 @@ impl Monitors {
             warn!(error = error.with_causes(), "cannot test the tunnel devices");
         }
         self.offload_test.poll(host);
+        if let Err(error) = host.state.maps.grow_flow_cache() {
+            warn!(error = error.with_causes(), "cannot enlarge the flow cache");
+        }
         match self.conntrack_gc.step(&host.state.maps) {
             Ok(0) => {}
             Ok(removed) => debug!(removed, "removed expired connections"),

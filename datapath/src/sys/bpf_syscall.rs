@@ -8,12 +8,15 @@ use std::fmt;
 use std::io;
 use std::marker::PhantomData;
 use std::mem::MaybeUninit;
+use std::num::NonZeroUsize;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::ptr::from_ref;
+use std::sync::Arc;
 
 use aya::Pod;
 use aya::maps::{Map, MapData, MapError};
 use nix::libc;
+use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 use crate::error::Error;
 
@@ -60,7 +63,8 @@ struct Batch {
 /// A handle to a hash, LRU hash, array, trie or program array with keys `K` and values `V`.
 pub(crate) struct MapHandle<K, V> {
     name: &'static str,
-    map: OwnedFd,
+    /// Shared if the map is resizable, so that every handle follows a replacement.
+    map: Arc<OwnedFd>,
     /// The maximum number of entries.
     pub(crate) capacity: usize,
     has_batches: bool,
@@ -120,11 +124,16 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
         let map = data.fd().as_fd().try_clone_to_owned();
         Ok(Self {
             name,
-            map: map.map_err(|e| Error::map("open", name)(MapError::IoError(e)))?,
+            map: Arc::new(map.map_err(|e| Error::map("open", name)(MapError::IoError(e)))?),
             capacity: info.max_entries() as usize,
             has_batches: true,
             types: PhantomData,
         })
+    }
+
+    /// Switches to a descriptor of the same map that always refers to its latest replacement.
+    pub(crate) fn following(self, map: Arc<OwnedFd>, capacity: usize) -> Self {
+        Self { map, capacity, ..self }
     }
 
     /// Reads all entries, sorted by key.
@@ -346,6 +355,23 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
         };
         // SAFETY: guaranteed by the caller.
         unsafe { bpf(command, &mut element) }
+    }
+}
+
+impl MapHandle<u32, u32> {
+    /// Reads an array that has `BPF_F_MMAPABLE` through a mapping, which is many times cheaper than batches.
+    pub(crate) fn read_mapped(&self) -> Result<Vec<u32>, Error> {
+        // The kernel aligns elements to eight bytes.
+        let length = NonZeroUsize::new(self.capacity * 8).ok_or(Error::Part(self.name))?;
+        // SAFETY: a new read-only mapping aliases nothing. The kernel refuses one that is longer than the array.
+        let start = unsafe { mmap(None, length, ProtFlags::PROT_READ, MapFlags::MAP_SHARED, &self.map, 0) }
+            .map_err(|errno| self.failed("read")(errno.into()))?;
+        // SAFETY: within the mapping; volatile, because other processes may write to it.
+        let read = |index| unsafe { start.cast::<u32>().add(2 * index).read_volatile() };
+        let values = (0..self.capacity).map(read).collect();
+        // SAFETY: nothing refers to the mapping any more.
+        unsafe { munmap(start, length.get()) }.map_err(|errno| self.failed("read")(errno.into()))?;
+        Ok(values)
     }
 }
 

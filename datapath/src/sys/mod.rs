@@ -13,6 +13,7 @@ pub(crate) mod netns;
 pub(crate) mod offload;
 pub(crate) mod packet_socket;
 pub(crate) mod qdisc;
+pub(crate) mod raw_map;
 pub(crate) mod routes;
 pub(crate) mod socket_filter;
 pub(crate) mod tunnel;

@@ -13,6 +13,7 @@ mod kills;
 mod lab;
 mod lifecycle;
 mod load;
+mod map_sizes;
 mod migration;
 mod namespace;
 mod offload_test;

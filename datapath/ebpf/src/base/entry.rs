@@ -27,6 +27,7 @@ use super::maps::{
     PORT_BLOCKS, PORT_OWNERS, PORTS, PUNT_RULES, SEARCH_HOSTS, SEGMENTS, SERVICES, STATION_CHOICES, STATIONS,
     STEP_BINDINGS, TIME_WAIT, UPLINKS, VTEPS,
 };
+use super::resizable::Resizable;
 
 /// How often a value that is replaced meanwhile is copied; then it counts as not there.
 const ATTEMPTS: usize = 2;
@@ -78,6 +79,13 @@ impl<K, V> Hash<K, V> for LruHashMap<K, V> {
     #[inline(always)]
     fn at(&self, key: &K) -> Option<*mut V> {
         self.get_ptr_mut(key)
+    }
+}
+
+impl<K, V, M: Hash<K, V>> Hash<K, V> for Resizable<M> {
+    #[inline(always)]
+    fn at(&self, key: &K) -> Option<*mut V> {
+        self.current()?.at(key)
     }
 }
 

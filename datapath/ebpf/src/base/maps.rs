@@ -2,7 +2,7 @@
 //! read these. Those of the second half are the programs' own: counters, and state that may be lost at any time. Hashes
 //! of the first half grow on demand, so that a small host pays for what it uses.
 
-use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
@@ -24,6 +24,7 @@ use datapath_common::{
 };
 
 use super::entry::Copies;
+use super::resizable::Resizable;
 use super::walk::Walk;
 
 /// Who sends: ifindex → port.
@@ -32,11 +33,13 @@ pub static PORTS: HashMap<u32, Port> = HashMap::with_max_entries(32_768, BPF_F_N
 
 /// Where a frame goes, and may come from.
 #[map]
-pub static STATIONS: HashMap<StationKey, Station> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+pub static STATIONS: Resizable<HashMap<StationKey, Station>> =
+    Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));
 
 /// Whose an address is.
 #[map]
-pub static NEIGHBOURS: HashMap<NeighbourKey, Neighbour> = HashMap::with_max_entries(1_048_576, BPF_F_NO_PREALLOC);
+pub static NEIGHBOURS: Resizable<HashMap<NeighbourKey, Neighbour>> =
+    Resizable(HashMap::with_max_entries(1_048_576, BPF_F_NO_PREALLOC));
 
 /// Whose an address is that nobody answers for.
 #[map]
@@ -52,7 +55,8 @@ pub static VTEPS: HashMap<Address, u32> = HashMap::with_max_entries(8192, BPF_F_
 
 /// What a VNI is.
 #[map]
-pub static SEGMENTS: HashMap<u32, Segment> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static SEGMENTS: Resizable<HashMap<u32, Segment>> =
+    Resizable(HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC));
 
 /// What a domain does with connections.
 #[map]
@@ -60,10 +64,12 @@ pub static DOMAINS: HashMap<u32, Domain> = HashMap::with_max_entries(16_384, BPF
 
 /// Identity → the subjects or peers that match it.
 #[map]
-pub static GROUPS: HashMap<GroupsKey, GroupList> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+pub static GROUPS: Resizable<HashMap<GroupsKey, GroupList>> =
+    Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));
 /// The rules whose subjects match a local endpoint, in lists by subject, peer and port.
 #[map]
-pub static RULES: HashMap<RuleKey, IndexedRule> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+pub static RULES: Resizable<HashMap<RuleKey, IndexedRule>> =
+    Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));
 /// The prefixes of these rules, by subject.
 #[map]
 pub static RULE_PREFIXES: LpmTrie<RouteKey, PrefixPeer> = LpmTrie::with_max_entries(524_288, BPF_F_NO_PREALLOC);
@@ -74,15 +80,16 @@ pub static ROUTES: LpmTrie<RouteKey, Route> = LpmTrie::with_max_entries(131_072,
 
 /// Sets of next hops.
 #[map]
-pub static HOPS: HashMap<MemberKey, Hop> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static HOPS: Resizable<HashMap<MemberKey, Hop>> = Resizable(HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC));
 
 /// Sets of who gets group frames.
 #[map]
-pub static FLOODS: HashMap<MemberKey, FloodTarget> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
+pub static FLOODS: Resizable<HashMap<MemberKey, FloodTarget>> =
+    Resizable(HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC));
 
 /// VNI → its router's gateway.
 #[map]
-pub static GATEWAYS: HashMap<u32, Gateway> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+pub static GATEWAYS: Resizable<HashMap<u32, Gateway>> = Resizable(HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC));
 /// Active nodes and next hops of gateways.
 #[map]
 pub static UPLINKS: HashMap<u64, Uplink> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
@@ -94,31 +101,37 @@ pub static EXTERNALS: LpmTrie<RouteKey, External> = LpmTrie::with_max_entries(13
 pub static HOST_ROUTES: LpmTrie<RouteKey, HostRoute> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 /// Inner address → floating IP.
 #[map]
-pub static FLOATING: HashMap<NatKey, Address> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+pub static FLOATING: Resizable<HashMap<NatKey, Address>> =
+    Resizable(HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC));
 /// SNAT ports of local endpoints.
 #[map]
-pub static PORT_BLOCKS: HashMap<BlockKey, PortBlock> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static PORT_BLOCKS: Resizable<HashMap<BlockKey, PortBlock>> =
+    Resizable(HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC));
 /// On gateway nodes: port block → its station.
 #[map]
-pub static PORT_OWNERS: HashMap<NatKey, StationKey> = HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
+pub static PORT_OWNERS: Resizable<HashMap<NatKey, StationKey>> =
+    Resizable(HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC));
 /// Load balancers.
 #[map]
-pub static SERVICES: HashMap<NatKey, Service> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+pub static SERVICES: Resizable<HashMap<NatKey, Service>> =
+    Resizable(HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC));
 /// Their Maglev tables and backends.
 #[map]
-pub static POOLS: HashMap<PoolKey, Chunk> = HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+pub static POOLS: Resizable<HashMap<PoolKey, Chunk>> = Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));
 /// Addresses of local endpoints behind a gateway.
 #[map]
-pub static BACKENDS: HashMap<NatKey, Address> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static BACKENDS: Resizable<HashMap<NatKey, Address>> =
+    Resizable(HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC));
 /// On gateway nodes: the peers that may know a connection to a load balancer, in the order in which they are asked.
 #[map]
-pub static SEARCH_HOSTS: HashMap<NatKey, u32> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
+pub static SEARCH_HOSTS: Resizable<HashMap<NatKey, u32>> =
+    Resizable(HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC));
 /// Domain → its ports in mode `host`. `HOST_DOMAIN` has an entry while any domain has one.
 #[map]
 pub static HOST_SHARES: HashMap<u32, HostShare> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 /// How often what hashes to a slot has changed: of stations, then of domains.
 #[map]
-pub static GENERATIONS: Array<u32> = Array::with_max_entries(STATION_SLOTS + DOMAIN_SLOTS, 0);
+pub static GENERATIONS: Array<u32> = Array::with_max_entries(STATION_SLOTS + DOMAIN_SLOTS, BPF_F_MMAPABLE);
 
 /// One entry.
 #[map]
@@ -156,16 +169,18 @@ pub static STEP_COUNTS: PerCpuArray<StepCounts> = PerCpuArray::with_max_entries(
 pub static STEP_CONTEXT: PerCpuArray<Context> = PerCpuArray::with_max_entries(1, 0);
 /// The steps' state of the connections in `CONNECTIONS`.
 #[map]
-pub static STEP_FLOWS: HashMap<StepKey, StepFlow> = HashMap::with_max_entries(CONNECTIONS_MAX, BPF_F_NO_PREALLOC);
+pub static STEP_FLOWS: Resizable<HashMap<StepKey, StepFlow>> =
+    Resizable(HashMap::with_max_entries(CONNECTIONS_MAX, BPF_F_NO_PREALLOC));
 /// Their state of all other connections.
 #[map]
-pub static STEP_HALF_OPEN: LruHashMap<StepKey, StepFlow> = LruHashMap::with_max_entries(16_384, 0);
+pub static STEP_HALF_OPEN: Resizable<LruHashMap<StepKey, StepFlow>> =
+    Resizable(LruHashMap::with_max_entries(16_384, 0));
 /// The state that a domain added above `LIMIT_STEP_STATE`. It evicts only other such state.
 #[map]
-pub static STEP_CROWDED: LruHashMap<StepKey, StepFlow> = LruHashMap::with_max_entries(16_384, 0);
+pub static STEP_CROWDED: Resizable<LruHashMap<StepKey, StepFlow>> = Resizable(LruHashMap::with_max_entries(16_384, 0));
 /// What appliances may return. Each steered packet restores its entry, so eviction is harmless.
 #[map]
-pub static STEERED: LruHashMap<StepKey, Steered> = LruHashMap::with_max_entries(16_384, 0);
+pub static STEERED: Resizable<LruHashMap<StepKey, Steered>> = Resizable(LruHashMap::with_max_entries(16_384, 0));
 
 /// Connections whose both ends took part.
 #[map]
@@ -187,17 +202,19 @@ pub static ESTABLISHED: HashMap<u32, u64> = HashMap::with_max_entries(65_536, BP
 
 /// Translations of the connections in `CONNECTIONS`.
 #[map]
-pub static TRANSLATIONS: HashMap<ConnectionKey, Translation> =
-    HashMap::with_max_entries(2 * CONNECTIONS_MAX, BPF_F_NO_PREALLOC);
+pub static TRANSLATIONS: Resizable<HashMap<ConnectionKey, Translation>> =
+    Resizable(HashMap::with_max_entries(2 * CONNECTIONS_MAX, BPF_F_NO_PREALLOC));
 /// All other translations.
 #[map]
-pub static NAT_HALF_OPEN: LruHashMap<ConnectionKey, Translation> = LruHashMap::with_max_entries(65_536, 0);
+pub static NAT_HALF_OPEN: Resizable<LruHashMap<ConnectionKey, Translation>> =
+    Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Those that a sender wrote above `LIMIT_TRANSLATIONS`, where they evict only each other.
 #[map]
-pub static NAT_CROWDED: LruHashMap<ConnectionKey, Translation> = LruHashMap::with_max_entries(65_536, 0);
+pub static NAT_CROWDED: Resizable<LruHashMap<ConnectionKey, Translation>> =
+    Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Backends and SNAT ports to choose again.
 #[map]
-pub static CHOICES: LruHashMap<ConnectionKey, Choice> = LruHashMap::with_max_entries(65_536, 0);
+pub static CHOICES: Resizable<LruHashMap<ConnectionKey, Choice>> = Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Endpoints that need more SNAT ports.
 #[map]
 pub static PORT_PRESSURE: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entries(4096, 0);
@@ -206,10 +223,11 @@ pub static PORT_PRESSURE: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entri
 pub static PORT_HOLD: LruHashMap<BlockKey, u32> = LruHashMap::with_max_entries(4096, 0);
 /// Closed SNAT connections.
 #[map]
-pub static TIME_WAIT: LruHashMap<TimeWaitKey, TcpMark> = LruHashMap::with_max_entries(131_072, 0);
+pub static TIME_WAIT: Resizable<LruHashMap<TimeWaitKey, TcpMark>> = Resizable(LruHashMap::with_max_entries(131_072, 0));
 /// On gateway nodes: the stations of connections to load balancers and floating IPs.
 #[map]
-pub static STATION_CHOICES: LruHashMap<ConnectionKey, StationChoice> = LruHashMap::with_max_entries(65_536, 0);
+pub static STATION_CHOICES: Resizable<LruHashMap<ConnectionKey, StationChoice>> =
+    Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Neighbours on external segments. The key has an interface in place of a VNI.
 #[map]
 pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entries(4096, 0);
@@ -218,10 +236,10 @@ pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entr
 pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entries(4096, 0);
 /// Decisions.
 #[map]
-pub static FLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(131_072, 0);
+pub static FLOWS: Resizable<LruHashMap<FlowKey, Flow>> = Resizable(LruHashMap::with_max_entries(131_072, 0));
 /// Decisions that hold for any port of the client.
 #[map]
-pub static MEGAFLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(8192, 0);
+pub static MEGAFLOWS: Resizable<LruHashMap<FlowKey, Flow>> = Resizable(LruHashMap::with_max_entries(8192, 0));
 
 /// What seals of decisions are made with; zero until the first one is.
 #[map]
@@ -237,7 +255,7 @@ pub static CROWDED_FRAGMENTS: LruHashMap<FragmentKey, FragmentState> = LruHashMa
 
 /// What endpoints may cause.
 #[map]
-pub static LIMITS: LruHashMap<LimitKey, Bucket> = LruHashMap::with_max_entries(65_536, 0);
+pub static LIMITS: Resizable<LruHashMap<LimitKey, Bucket>> = Resizable(LruHashMap::with_max_entries(65_536, 0));
 
 /// What was dropped.
 #[map]
@@ -248,7 +266,8 @@ pub static DROPS: PerCpuHashMap<DropKey, Count> = PerCpuHashMap::with_max_entrie
 pub static DROP_SAMPLES: LruHashMap<SampleKey, Sample> = LruHashMap::with_max_entries(8192, 0);
 /// The names that functions have reported for some of them.
 #[map]
-pub static BLOCKED_NAMES: LruHashMap<SampleKey, BlockedName> = LruHashMap::with_max_entries(8192, 0);
+pub static BLOCKED_NAMES: Resizable<LruHashMap<SampleKey, BlockedName>> =
+    Resizable(LruHashMap::with_max_entries(8192, 0));
 /// The tuples of live traces → how many more entries each may add to `TRACED`.
 #[map]
 pub static TRACE_FILTERS: HashMap<ConnectionKey, u32> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
@@ -257,14 +276,15 @@ pub static TRACE_FILTERS: HashMap<ConnectionKey, u32> = HashMap::with_max_entrie
 pub static TRACED: HashMap<SampleKey, Sample> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
 /// Records for the flow log.
 #[map]
-pub static FLOW_EVENTS: RingBuf = RingBuf::with_byte_size(8 << 20, 0);
+pub static FLOW_EVENTS: Resizable<RingBuf> = Resizable(RingBuf::with_byte_size(8 << 20, 0));
 /// How many of them found the ring full.
 #[map]
 pub static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
 
 /// What rules with the action audit matched.
 #[map]
-pub static AUDITS: PerCpuHashMap<MemberKey, Count> = PerCpuHashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC);
+pub static AUDITS: Resizable<PerCpuHashMap<MemberKey, Count>> =
+    Resizable(PerCpuHashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC));
 
 /// Which packets user space gets.
 #[map]

@@ -11,6 +11,7 @@ pub(crate) mod maps;
 pub(crate) mod nat;
 pub(crate) mod owner;
 pub(crate) mod packet;
+pub(crate) mod resizable;
 pub(crate) mod tail_call;
 pub(crate) mod verdict;
 pub(crate) mod walk;

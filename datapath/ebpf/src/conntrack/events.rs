@@ -1,6 +1,7 @@
 //! Reports opened and closed connections to the flow log, and samples dropped packets.
 
 use aya_ebpf::bindings::{BPF_NOEXIST, BPF_RB_AVAIL_DATA, BPF_RB_NO_WAKEUP, BPF_RB_RING_SIZE};
+use aya_ebpf::maps::RingBuf;
 use datapath_common::connection::State;
 use datapath_common::gateway::TRANSIT_IN;
 use datapath_common::nat::HOST_DOMAIN;
@@ -64,8 +65,10 @@ extern "C" fn log_transition(next: u32) -> u32 {
     if !closes && !opens || walk.tuple.domain == HOST_DOMAIN {
         return 0;
     }
-    let record = is_within_share(walk.tuple.domain).then(|| FLOW_EVENTS.reserve::<FlowEvent>(0));
-    let Some(Some(mut record)) = record else {
+    let ring = FLOW_EVENTS
+        .current()
+        .filter(|it| is_within_share(it, walk.tuple.domain));
+    let Some(mut record) = ring.and_then(|it| it.reserve::<FlowEvent>(0)) else {
         if let Some(lost) = EVENTS_LOST.get_ptr_mut(0) {
             // SAFETY: this CPU's value.
             unsafe { *lost += 1 };
@@ -93,8 +96,8 @@ extern "C" fn log_transition(next: u32) -> u32 {
 
 /// The second half of the ring is kept for domains that log few events.
 #[inline(always)]
-fn is_within_share(domain: u32) -> bool {
-    FLOW_EVENTS.query(BPF_RB_AVAIL_DATA.into()) <= FLOW_EVENTS.query(BPF_RB_RING_SIZE.into()) / 2
+fn is_within_share(ring: &RingBuf, domain: u32) -> bool {
+    ring.query(BPF_RB_AVAIL_DATA.into()) <= ring.query(BPF_RB_RING_SIZE.into()) / 2
         || limit::take(domain, LIMIT_EVENTS, now())
 }
 

@@ -130,7 +130,7 @@ fn next_group(cursor: &mut GroupCursor, set: u32, side: u16) -> Option<u16> {
             identity: cursor.identity,
         };
         // SAFETY: any bytes are a valid list. `end_pass` notices if the element was removed and reused.
-        copy_long(&mut cursor.chunk, unsafe { GROUPS.get(key) }?);
+        copy_long(&mut cursor.chunk, unsafe { GROUPS.current()?.get(key) }?);
     }
     cursor.position = position + 1;
     Some(cursor.chunk[(position % CHUNK) as usize])
@@ -159,7 +159,7 @@ fn open_list(evaluation: &mut Evaluation, peer: u32) {
 #[inline(always)]
 fn read_rule(evaluation: &mut Evaluation) {
     // SAFETY: any bytes are a valid rule. `end_pass` notices if the element was removed and reused.
-    let Some(entry) = (unsafe { RULES.get(&evaluation.key) }) else {
+    let Some(entry) = (unsafe { RULES.get_ptr(&evaluation.key).map(|it| &*it) }) else {
         evaluation.in_list = false;
         return;
     };

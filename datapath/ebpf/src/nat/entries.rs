@@ -8,6 +8,7 @@ use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_TRANSLATIONS};
 
 use crate::base::entry;
 use crate::base::maps::{CHOICES, CONNECTIONS, NAT_CROWDED, NAT_HALF_OPEN, TRANSLATIONS};
+use crate::base::resizable::Resizable;
 use crate::base::walk::Walk;
 use crate::base::words::{copy, equal};
 use crate::conntrack::{connection, limit, quota};
@@ -114,7 +115,7 @@ pub fn remember_choice(walk: &Walk, key: &ConnectionKey) {
     }
 }
 
-type Lru = &'static LruHashMap<ConnectionKey, Translation>;
+type Lru = &'static Resizable<LruHashMap<ConnectionKey, Translation>>;
 
 /// Writes an entry to one of the LRU maps, and removes it from the other.
 #[inline(never)]

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use datapath_common::nat::{Chunk, PoolKey};
+
 use super::Maps;
+use crate::bpf::resizable::Usage;
 use crate::diff::edge::diff;
 use crate::diff::installed::Installed;
 use crate::diff::shares::{Growth, share};
@@ -14,6 +17,9 @@ use crate::table::registry::Tables;
 impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
     pub(crate) fn write_edge(&mut self, edge: &LocalEdge, installed: &mut Installed) -> Result<usize, Error> {
+        if !edge.edge.is_empty() {
+            self.resizable.allocate(Usage::Nat)?;
+        }
         let own = installed.tables().edge_of(edge.ids.domain);
         let (mut wanted, mut pools) = edge.lower();
         if wanted == own {
@@ -31,10 +37,8 @@ impl Maps {
         let written = pools
             .iter()
             .filter(|(id, _)| present.insert(**id))
-            .try_for_each(|(_, backends)| self.pools.put(&maglev::entries(backends)));
-        let done = written
-            .map_err(|stopped| stopped.error)
-            .and_then(|()| self.apply(&operations, installed));
+            .try_for_each(|(_, backends)| self.put_pool(&maglev::entries(backends)));
+        let done = written.and_then(|()| self.apply(&operations, installed));
         let unused: Vec<_> = present
             .difference(&installed.tables().pools())
             .copied()
@@ -42,6 +46,15 @@ impl Maps {
             .collect();
         self.pools.remove(&unused).map_err(|stopped| stopped.error)?;
         done.and(pools_fit).and(fits).map(|()| operations.len())
+    }
+
+    fn put_pool(&self, chunks: &[(PoolKey, Chunk)]) -> Result<(), Error> {
+        loop {
+            match self.pools.put(chunks).map_err(|stopped| stopped.error) {
+                Err(Error::Full { table }) if self.resizable.grow(table)? => {}
+                result => return result,
+            }
+        }
     }
 
     /// Leaves out the new pools that exceed the domain's share, and their services. All domains have `total` pools.

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerCpuHashMap};
 use aya::{Ebpf, Pod};
 use datapath_common::{self as abi, Capacity, Count, DropKey, MemberKey, Peer, Settings};
 
 use super::bpffs::{Pins, is_persistent};
+use super::resizable::ResizableMaps;
+use super::sizes::sized_by;
 use crate::error::Error;
 use crate::sys::bpf_syscall::{BatchError, MapHandle};
 use crate::table::ids::{EncodedName, LocalIds, Name};
@@ -41,15 +44,6 @@ pub(crate) fn object_pins(pins: &Pins) -> impl Iterator<Item = (&'static str, Pa
     names
         .filter(|name| ![NUMBERS, LOADS].contains(name))
         .map(|name| (name, pins.map(name)))
-}
-
-/// The maps whose size follows the configured number of connections.
-pub(crate) fn sized_by(Capacity(connections): Capacity) -> [(&'static str, u32); 3] {
-    [
-        ("CONNECTIONS", connections),
-        ("STEP_FLOWS", connections),
-        ("TRANSLATIONS", 2 * connections),
-    ]
 }
 
 /// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that
@@ -84,7 +78,8 @@ macro_rules! maps {
             generation_cache: Vec<u32>,
             /// The last value written to `settings`.
             written_settings: Option<Settings>,
-            audits: PerCpuHashMap<MapData, MemberKey, Count>,
+            pub(crate) resizable: ResizableMaps,
+            audits: Arc<OwnedFd>,
             drops: PerCpuHashMap<MapData, DropKey, Count>,
             numbers: MapHandle<u32, EncodedName>,
             loads: MapHandle<u32, u32>,
@@ -92,13 +87,19 @@ macro_rules! maps {
         }
 
         impl Maps {
-            fn with(ebpf: &Ebpf, numbers: MapHandle<u32, EncodedName>, loads: MapHandle<u32, u32>) -> Result<Self, Error> {
+            fn with(
+                ebpf: &Ebpf,
+                resizable: ResizableMaps,
+                numbers: MapHandle<u32, EncodedName>,
+                loads: MapHandle<u32, u32>,
+            ) -> Result<Self, Error> {
                 Ok(Self {
-                    $($field: elements(ebpf, $name)?,)+
-                    $($state: elements(ebpf, $state_name)?,)+
-                    generation_cache: elements::<u32, u32>(ebpf, "GENERATIONS")?.read()?.into_values().collect(),
+                    $($field: resizable.handle(ebpf, $name)?,)+
+                    $($state: resizable.handle(ebpf, $state_name)?,)+
+                    generation_cache: elements::<u32, u32>(ebpf, "GENERATIONS")?.read_mapped()?,
                     written_settings: None,
-                    audits: shared(ebpf, "AUDITS")?,
+                    audits: resizable.descriptor(ebpf, "AUDITS")?,
+                    resizable,
                     drops: shared(ebpf, "DROPS")?,
                     numbers,
                     loads,
@@ -150,8 +151,8 @@ impl fmt::Debug for Maps {
 
 impl Maps {
     /// Opens the maps of a loaded object, and opens or creates the pinned maps that only user space uses.
-    pub(crate) fn open(ebpf: &Ebpf, pins: &Pins) -> Result<Self, Error> {
-        Self::with(ebpf, open_ids(pins)?, open_loads(pins)?)
+    pub(crate) fn open(ebpf: &Ebpf, resizable: ResizableMaps, pins: &Pins) -> Result<Self, Error> {
+        Self::with(ebpf, resizable, open_ids(pins)?, open_loads(pins)?)
     }
 
     /// Like [`Self::open`], but creates the user space maps without pinning them.
@@ -160,6 +161,7 @@ impl Maps {
         let loads = create_hash::<u32>(LOADS, LOADS_MAX)?;
         Self::with(
             ebpf,
+            ResizableMaps::default(),
             MapHandle::new(NUMBERS, numbers.map())?,
             MapHandle::new(LOADS, loads.map())?,
         )
@@ -220,13 +222,14 @@ impl Maps {
 
     /// The counters of audit rules, summed over CPUs.
     pub(crate) fn audits(&self) -> Result<BTreeMap<MemberKey, Count>, Error> {
-        read_counts("AUDITS", &self.audits)
+        read_counts("AUDITS", &reopen("AUDITS", &self.audits)?)
     }
 
     /// Removes the counters of audit rules.
     pub(crate) fn remove_audits(&mut self, keys: impl IntoIterator<Item = MemberKey>) -> Result<(), Error> {
+        let mut audits: PerCpuHashMap<MapData, MemberKey, Count> = reopen("AUDITS", &self.audits)?;
         for key in keys {
-            ignore_missing(self.audits.remove(&key)).map_err(Error::map("write", "AUDITS"))?;
+            ignore_missing(audits.remove(&key)).map_err(Error::map("write", "AUDITS"))?;
         }
         Ok(())
     }
@@ -272,10 +275,14 @@ pub(crate) fn shared<T: TryFrom<Map, Error = MapError>>(ebpf: &Ebpf, name: &'sta
     let Some(Map::PerCpuHashMap(data) | Map::PerCpuArray(data) | Map::ProgramArray(data)) = ebpf.map(name) else {
         return Err(Error::Part(name));
     };
-    let fd = data.fd().as_fd().try_clone_to_owned();
-    let fd = fd.map_err(|error| Error::map("open", name)(MapError::IoError(error)))?;
-    let map = MapData::from_fd(fd).and_then(Map::from_map_data);
-    T::try_from(map.map_err(Error::map("open", name))?).map_err(Error::map("open", name))
+    reopen(name, data.fd())
+}
+
+/// Opens a typed map from a descriptor.
+pub(crate) fn reopen<T: TryFrom<Map, Error = MapError>>(name: &'static str, map: &impl AsFd) -> Result<T, Error> {
+    let fd = map.as_fd().try_clone_to_owned().map_err(MapError::IoError);
+    let map = fd.and_then(MapData::from_fd).and_then(Map::from_map_data);
+    map.and_then(T::try_from).map_err(Error::map("open", name))
 }
 
 pub(crate) fn id(ebpf: &Ebpf, name: &'static str) -> Result<u32, Error> {

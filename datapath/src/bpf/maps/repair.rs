@@ -17,12 +17,7 @@ impl Maps {
             self.set_settings(written)?;
             mended.push("SETTINGS");
         }
-        if self
-            .generations
-            .read()?
-            .into_values()
-            .ne(self.generation_cache.iter().copied())
-        {
+        if self.generations.read_mapped()? != self.generation_cache {
             // Incrementing all counters also invalidates the flows that were cached with the wrong values.
             self.bump_all()?;
             mended.push("GENERATIONS");

@@ -7,6 +7,7 @@ use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, MemberKey};
 
 use super::Maps;
+use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::sys::bpf_syscall::{Cursor, MapHandle};
 
@@ -34,6 +35,14 @@ impl Maps {
         remove_matching(&self.crowded, |key, _| is_gone(key.domain))?;
         remove_matching(&self.fragments, |key, _| is_gone(key.domain))?;
         remove_matching(&self.crowded_fragments, |key, _| is_gone(key.domain))
+    }
+
+    /// Enlarges the flow cache once a quarter of its initial size is used.
+    pub(crate) fn grow_flow_cache(&self) -> Result<(), Error> {
+        match self.resizable.partial_size("FLOWS") {
+            Some(size) if self.flows.count(|_| true)? >= size as usize / 4 => self.resizable.allocate(Usage::ManyFlows),
+            _ => Ok(()),
+        }
     }
 
     /// Removes the audit counters of all rule sets except `sets`.

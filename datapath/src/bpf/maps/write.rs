@@ -5,10 +5,11 @@ use std::mem::discriminant;
 use datapath_common::{ACTION_AUDIT, MemberKey};
 
 use super::{Maps, NO_PEER, select};
+use crate::bpf::resizable::{FEW_SENDERS, Usage};
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::sys::bpf_syscall::BatchError;
-use crate::table::registry::{Key, Operation};
+use crate::table::registry::{Entry, Key, Operation};
 
 impl Maps {
     /// Applies the operations and records them in `installed`.
@@ -18,6 +19,14 @@ impl Maps {
     /// the old tables stay active apart from the removals already made. The first [`Error::Full`] is returned at the
     /// end, and any other error immediately.
     pub(crate) fn apply(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
+        let audits =
+            |it: &Operation| matches!(it, Operation::Put(Entry::Rule(_, it)) if it.rule.action == ACTION_AUDIT);
+        if operations.iter().any(audits) {
+            self.resizable.allocate(Usage::Audits)?;
+        }
+        if installed.tables().stations.len() > FEW_SENDERS {
+            self.resizable.allocate(Usage::ManySenders)?;
+        }
         let mut full = Ok(());
         for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
             match self.apply_run(run, installed) {
@@ -47,8 +56,12 @@ impl Maps {
                 Err(BatchError { done, error }) => {
                     let (did, undone) = left.split_at(done.min(left.len()));
                     did.iter().for_each(|operation| installed.record(operation));
-                    if !matches!(error, Error::Full { .. }) {
+                    let Error::Full { table } = error else {
                         return Err(error);
+                    };
+                    if self.resizable.grow(table)? {
+                        left = undone;
+                        continue;
                     }
                     full = full.and(Err(error));
                     left = undone.get(1..).unwrap_or_default();

@@ -28,6 +28,7 @@ use self::install::Installed;
 use self::slots::Slots;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::maps::{Maps, shared};
+use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::lower::Interfaces;
 use crate::sys::bpf_syscall::Cursor;
@@ -168,6 +169,7 @@ impl Steps {
         if changed.is_empty() {
             return Ok(());
         }
+        state.maps.resizable.allocate(Usage::Chains)?;
         let stopped = state.maps.step_bindings.put(changed).err();
         self.bindings.extend(
             changed[..stopped.as_ref().map_or(changed.len(), |it| it.done)]

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use self::sweep::Sweep;
 use self::tickle::Tickler;
 use super::conntrack_gc::seconds;
-use crate::bpf::maps::elements;
+use crate::bpf::resizable::ResizableMaps;
 use crate::bpf::service::{PortId, ServiceSender};
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
@@ -92,20 +92,25 @@ impl SharedEdges {
 }
 
 impl NatTables {
-    pub(crate) fn open(ebpf: &Ebpf, edges: SharedEdges, sender: ServiceSender) -> Result<Self, Error> {
+    pub(crate) fn open(
+        ebpf: &Ebpf,
+        maps: &ResizableMaps,
+        edges: SharedEdges,
+        sender: ServiceSender,
+    ) -> Result<Self, Error> {
         Ok(Self {
-            translations: elements(ebpf, "TRANSLATIONS")?,
-            half_open: elements(ebpf, "NAT_HALF_OPEN")?,
-            crowded: elements(ebpf, "NAT_CROWDED")?,
+            translations: maps.handle(ebpf, "TRANSLATIONS")?,
+            half_open: maps.handle(ebpf, "NAT_HALF_OPEN")?,
+            crowded: maps.handle(ebpf, "NAT_CROWDED")?,
             connections: [
-                elements(ebpf, "HALF_OPEN")?,
-                elements(ebpf, "CROWDED")?,
-                elements(ebpf, "CONNECTIONS")?,
+                maps.handle(ebpf, "HALF_OPEN")?,
+                maps.handle(ebpf, "CROWDED")?,
+                maps.handle(ebpf, "CONNECTIONS")?,
             ],
-            choices: elements(ebpf, "CHOICES")?,
-            station_choices: elements(ebpf, "STATION_CHOICES")?,
-            pressure: elements(ebpf, "PORT_PRESSURE")?,
-            hold: elements(ebpf, "PORT_HOLD")?,
+            choices: maps.handle(ebpf, "CHOICES")?,
+            station_choices: maps.handle(ebpf, "STATION_CHOICES")?,
+            pressure: maps.handle(ebpf, "PORT_PRESSURE")?,
+            hold: maps.handle(ebpf, "PORT_HOLD")?,
             tickler: Tickler::open(ebpf, sender)?,
             edges,
             history: Mutex::default(),

@@ -8,8 +8,8 @@ use datapath_common::observe::FlowEvent;
 
 use super::record::{Clock, as_initiated, matches};
 use super::{Observed, Outcome};
-use crate::bpf::maps::shared;
-use crate::bpf::punt::reopen_map;
+use crate::bpf::maps::{reopen, shared};
+use crate::bpf::resizable::{ResizableMaps, Usage};
 use crate::error::Error;
 
 /// The reader of flow log events. The datapath sends no wakeups, so poll it.
@@ -19,10 +19,10 @@ pub struct FlowEvents {
 }
 
 impl FlowEvents {
-    pub(crate) fn open(ebpf: &Ebpf) -> Result<Self, Error> {
-        let ring = RingBuf::try_from(reopen_map(ebpf, "FLOW_EVENTS")?).map_err(Error::map("open", "FLOW_EVENTS"))?;
+    pub(crate) fn open(ebpf: &Ebpf, maps: &ResizableMaps) -> Result<Self, Error> {
+        maps.allocate(Usage::FlowLog)?;
         Ok(Self {
-            ring,
+            ring: reopen("FLOW_EVENTS", &maps.descriptor(ebpf, "FLOW_EVENTS")?)?,
             lost: shared(ebpf, "EVENTS_LOST")?,
         })
     }

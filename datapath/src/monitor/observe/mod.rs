@@ -19,7 +19,7 @@ pub use self::record::{Observed, Outcome, RuleMatch, StepDrop};
 pub use self::trace::LiveTrace;
 use super::conntrack_gc::{is_expired, seconds};
 use super::nat_gc::connection_of;
-use crate::bpf::maps::elements;
+use crate::bpf::resizable::ResizableMaps;
 use crate::error::Error;
 use crate::sys::bpf_syscall::MapHandle;
 
@@ -40,24 +40,24 @@ pub struct Observer {
 type Connections = HashMap<(u32, Tuple), Observed>;
 
 impl Observer {
-    pub(crate) fn open(ebpf: &Ebpf) -> Result<Self, Error> {
+    pub(crate) fn open(ebpf: &Ebpf, maps: &ResizableMaps) -> Result<Self, Error> {
         Ok(Self {
             conntrack: [
-                elements(ebpf, "CROWDED")?,
-                elements(ebpf, "HALF_OPEN")?,
-                elements(ebpf, "CONNECTIONS")?,
+                maps.handle(ebpf, "CROWDED")?,
+                maps.handle(ebpf, "HALF_OPEN")?,
+                maps.handle(ebpf, "CONNECTIONS")?,
             ],
             translations: [
-                elements(ebpf, "NAT_CROWDED")?,
-                elements(ebpf, "NAT_HALF_OPEN")?,
-                elements(ebpf, "TRANSLATIONS")?,
+                maps.handle(ebpf, "NAT_CROWDED")?,
+                maps.handle(ebpf, "NAT_HALF_OPEN")?,
+                maps.handle(ebpf, "TRANSLATIONS")?,
             ],
-            flows: elements(ebpf, "FLOWS")?,
-            drops: elements(ebpf, "DROP_SAMPLES")?,
-            blocked_names: elements(ebpf, "BLOCKED_NAMES")?,
-            filters: elements(ebpf, "TRACE_FILTERS")?,
-            traced: elements(ebpf, "TRACED")?,
-            peers: elements(ebpf, "PEERS")?,
+            flows: maps.handle(ebpf, "FLOWS")?,
+            drops: maps.handle(ebpf, "DROP_SAMPLES")?,
+            blocked_names: maps.handle(ebpf, "BLOCKED_NAMES")?,
+            filters: maps.handle(ebpf, "TRACE_FILTERS")?,
+            traced: maps.handle(ebpf, "TRACED")?,
+            peers: maps.handle(ebpf, "PEERS")?,
         })
     }
 
