@@ -21,13 +21,14 @@ readonly SETUPS=(raw minimal ovn fabric)
 
 instructions_usage() {
     cat <<'USAGE'
-usage: tests/bench.sh instructions [--setups raw,minimal,ovn,fabric] [--rows ROW,…] [--profile symbols,lookups]
+usage: tests/bench.sh instructions [--setups raw,minimal,ovn,fabric] [--rows ROW,…] [--profile symbols,lookups,memory]
                                    [--rounds 1] [--seconds 120] [--json FILE] [--markdown FILE]
 Counts instructions per operation in a QEMU guest, and prints Fabric/OVN beside each goal. Machine load has no effect.
 --setups   only these: a raw veth, the minimal eBPF tunnel, OVN with the kernel datapath, Fabric
 --rows     only these: idle, round-trip, packet, connection, megabyte; for OVN and Fabric also balancer:OPERATION and
            nat:OPERATION, where OPERATION is round-trip, packet or connection
---profile  also print for each row: symbols, the instructions by function; lookups, the eBPF map operations by table
+--profile  also print for each row: symbols, the instructions by function; lookups, the eBPF map operations by table;
+           memory, that of one Fabric host
 --rounds   boots of each set-up
 --seconds  guest seconds over which the row idle is averaged
 --json     all samples and verdicts; --markdown: the table
@@ -49,7 +50,7 @@ instructions() {
         esac
     done
     [[ "$setups " =~ ^((raw|minimal|ovn|fabric) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
-    [[ $profile =~ ^((symbols|lookups)(,|$))*$ ]] || usage_error "--profile takes symbols and lookups"
+    [[ $profile =~ ^((symbols|lookups|memory)(,|$))*$ ]] || usage_error "--profile takes symbols, lookups and memory"
     prepare_rows instructions "${INSTRUCTION_ROWS[*]%% *}" "${others[@]}"
     "$repo/deploy/setup.sh" --for vm
     build_tools

@@ -7,7 +7,7 @@ profile_symbols() {
     local keys=sym
     if [[ $1 == idle ]]; then
         keys=comm,sym
-        perf record -q -o /tmp/perf.data -e cpu-clock -c 100003 -a sleep 30
+        perf record -q -o /tmp/perf.data -e cpu-clock -c 100003 -a sleep 60
     else
         # Softirqs run in the thread that sent the packet.
         # shellcheck disable=SC2086 # several options
@@ -17,6 +17,20 @@ profile_symbols() {
         awk -v cost="$cost" 'NF { total += count[++n] = $1; $1 = ""; name[n] = $0 }
             END { for (i = 1; i <= n && count[i] * 1000 >= total; i++)
                       printf "%9.0f %5.1f %%%s\n", cost * count[i] / total, 100 * count[i] / total, name[i] }'
+}
+
+# The memory of the second host's daemon: its resident set, and the maps and programs that it has open.
+profile_memory() {
+    [[ $setup == fabric ]] || return 0
+    local pid
+    for pid in $(ip netns pids h2); do
+        [[ $(</proc/"$pid"/comm) != fabric-node ]] || break
+    done
+    {
+        awk '$1 ~ /^Rss(Anon|File|Shmem):/ { print $2, $1 }' "/proc/$pid/status"
+        awk '$1 == "memlock:" { bytes = $2 } $1 ~ /^(map|prog)_id:/ && !seen[$0]++ { total[substr($1, 1, length($1) - 4)] += bytes }
+            END { for (kind in total) print total[kind] / 1024, kind "s:" }' "/proc/$pid"/fdinfo/*
+    } | awk '{ total += $1; printf "%9.1f MiB %s\n", $1 / 1024, $2 } END { printf "%9.1f MiB in total\n", total / 1024 }' | tr -d :
 }
 
 # Calls of the kernel's hash table and trie functions per operation, by map. Array lookups are inlined, and do not show.
