@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, thread};
 
-use aya::maps::{Map, MapData, MapError};
+use aya::maps::{Map, MapData, MapError, MapType};
 use aya::{Ebpf, Pod};
 use tracing::debug;
 
@@ -25,8 +25,6 @@ use crate::sys::bpf_syscall::MapHandle;
 use crate::sys::raw_map::RawMap;
 use crate::table::registry::PINNED;
 
-/// The number of FDB entries whose token buckets fit in the initial `LIMITS`.
-pub(crate) const FEW_SENDERS: usize = 128;
 /// The factor by which a full table grows.
 const GROWTH: u32 = 8;
 
@@ -229,9 +227,8 @@ impl Resizable {
     /// Replaces the map with a larger copy. If the daemon dies after pinning it, the next load activates it.
     fn resize(&self, size: u32) -> Result<(), Error> {
         let (mut inner, larger) = (self.inner(), create(self.name, &self.definition, size)?);
-        let is_ring = inner.key_size == 0;
-        if !is_ring {
-            inner.copy_to(&larger, None, true).map_err(self.failed())?;
+        if inner.map_type != MapType::RingBuf {
+            inner.copy_all(&larger).map_err(self.failed())?;
         }
         if let Some(pin) = &self.pin {
             replace_pin(&larger, pin)?;

@@ -44,8 +44,9 @@ impl Monitors {
             warn!(error = error.with_causes(), "cannot test the tunnel devices");
         }
         self.offload_test.poll(host);
-        if let Err(error) = host.state.maps.grow_flow_cache() {
-            warn!(error = error.with_causes(), "cannot enlarge the flow cache");
+        let stations = host.state.installed.tables().stations.len();
+        if let Err(error) = host.state.maps.grow_caches(stations) {
+            warn!(error = error.with_causes(), "cannot enlarge the datapath's caches");
         }
         match self.conntrack_gc.step(&host.state.maps) {
             Ok(0) => {}

@@ -21,7 +21,7 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use crate::error::Error;
 
 /// Maximum number of elements per call, to keep each call short.
-const BATCH_MAX: usize = 4096;
+pub(super) const BATCH_MAX: usize = 4096;
 /// The limit up to which a batch grows to fit one hash bucket.
 const BUCKET_MAX: usize = 1 << 20;
 /// `ENOTSUPP`, returned for map types without batch operations. libc does not define it.
@@ -32,8 +32,8 @@ pub(crate) const LOOKUP: libc::c_long = 1;
 pub(crate) const UPDATE: libc::c_long = 2;
 const DELETE: libc::c_long = 3;
 pub(crate) const NEXT_KEY: libc::c_long = 4;
-const LOOKUP_BATCH: libc::c_long = 24;
-const UPDATE_BATCH: libc::c_long = 26;
+pub(super) const LOOKUP_BATCH: libc::c_long = 24;
+pub(super) const UPDATE_BATCH: libc::c_long = 26;
 const DELETE_BATCH: libc::c_long = 27;
 
 /// `union bpf_attr` for the single-element commands.
@@ -49,15 +49,16 @@ pub(crate) struct Element {
 
 /// `union bpf_attr` for the batch commands.
 #[repr(C)]
-struct Batch {
-    from: u64,
-    to: u64,
-    keys: u64,
-    values: u64,
-    count: u32,
-    map: u32,
-    element_flags: u64,
-    flags: u64,
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) keys: u64,
+    pub(super) values: u64,
+    pub(super) count: u32,
+    pub(super) map: u32,
+    pub(super) element_flags: u64,
+    pub(super) flags: u64,
 }
 
 /// A handle to a hash, LRU hash, array, trie or program array with keys `K` and values `V`.
@@ -332,14 +333,11 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
 
     fn batch(&self, keys: *const K, values: *const V, count: usize) -> Batch {
         Batch {
-            from: 0,
-            to: 0,
             keys: keys as u64,
             values: values as u64,
             count: u32::try_from(count).unwrap_or(u32::MAX),
             map: self.map.as_raw_fd().cast_unsigned(),
-            element_flags: 0,
-            flags: 0,
+            ..Batch::default()
         }
     }
 

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 use aya::maps::{MapData, MapError, MapType};
 use nix::libc;
 
-use super::bpf_syscall::{Element, LOOKUP, NEXT_KEY, UPDATE, bpf};
+use super::bpf_syscall::{BATCH_MAX, Batch, Element, LOOKUP, LOOKUP_BATCH, NEXT_KEY, UPDATE, UPDATE_BATCH, bpf};
 
 /// `BPF_MAP_CREATE`.
 const CREATE: libc::c_long = 0;
@@ -93,6 +93,40 @@ impl RawMap {
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.data.fd().as_fd()
+    }
+
+    /// Copies a hash map, in batches, into a larger one with the same key and value sizes.
+    pub(crate) fn copy_all(&self, to: &Self) -> io::Result<()> {
+        let is_hash = matches!(self.map_type, MapType::Hash | MapType::LruHash | MapType::PerCpuHash);
+        if !is_hash || (self.key_size, self.value_size) != (to.key_size, to.value_size) {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let room = BATCH_MAX.min(self.max_entries as usize);
+        let (mut keys, mut values) = (vec![0_u8; room * self.key_size], vec![0_u8; room * self.value_size]);
+        let (keys, values) = (keys.as_mut_ptr() as u64, values.as_mut_ptr() as u64);
+        let batch = |map: &Self, count| Batch {
+            keys,
+            values,
+            count,
+            map: map.fd().as_raw_fd().cast_unsigned(),
+            ..Batch::default()
+        };
+        let mut bucket = 0_u32;
+        loop {
+            let position = &raw mut bucket as u64;
+            let mut read = Batch {
+                from: position,
+                to: position,
+                ..batch(self, room as u32)
+            };
+            // SAFETY: the buffers have room for `count` keys and values, and a hash map's position has four bytes.
+            let is_done = absent(unsafe { bpf(LOOKUP_BATCH, &mut read) })?.is_none();
+            // SAFETY: the buffers hold `count` keys and values of the sizes that `to` has.
+            unsafe { bpf(UPDATE_BATCH, &mut batch(to, read.count)) }?;
+            if is_done {
+                return Ok(());
+            }
+        }
     }
 
     /// Copies the entries into `to` until it is full, and returns how many were new. `seen` is the offset of the

@@ -13,6 +13,8 @@ use crate::sys::bpf_syscall::{Cursor, MapHandle};
 
 /// The counters in `AUDITS` that do not belong to a rule.
 const RESERVED_COUNTERS: [MemberKey; 2] = [AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED];
+/// The number of FDB entries whose token buckets fit in the initial `LIMITS`.
+const FEW_SENDERS: usize = 128;
 /// Number of entries read per batch.
 const BATCH: usize = 4096;
 
@@ -37,11 +39,15 @@ impl Maps {
         remove_matching(&self.crowded_fragments, |key, _| is_gone(key.domain))
     }
 
-    /// Enlarges the flow cache once a quarter of its initial size is used.
-    pub(crate) fn grow_flow_cache(&self) -> Result<(), Error> {
+    /// Enlarges the token buckets if the FDB has many `stations`, and the flow caches once a quarter of `FLOWS` is used.
+    pub(crate) fn grow_caches(&self, stations: usize) -> Result<(), Error> {
+        if stations > FEW_SENDERS {
+            self.resizable.allocate(Usage::ManySenders)?;
+        }
         match self.resizable.partial_size("FLOWS") {
-            Some(size) if self.flows.count(|_| true)? >= size as usize / 4 => self.resizable.allocate(Usage::ManyFlows),
-            _ => Ok(()),
+            Some(size) if self.flows.count(|_| true)? < size as usize / 4 => Ok(()),
+            // After a restart, `FLOWS` may be large already, but not the unpinned `MEGAFLOWS`.
+            _ => self.resizable.allocate(Usage::ManyFlows),
         }
     }
 

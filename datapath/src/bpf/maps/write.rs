@@ -5,7 +5,7 @@ use std::mem::discriminant;
 use datapath_common::{ACTION_AUDIT, MemberKey};
 
 use super::{Maps, NO_PEER, select};
-use crate::bpf::resizable::{FEW_SENDERS, Usage};
+use crate::bpf::resizable::Usage;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::sys::bpf_syscall::BatchError;
@@ -23,9 +23,6 @@ impl Maps {
             |it: &Operation| matches!(it, Operation::Put(Entry::Rule(_, it)) if it.rule.action == ACTION_AUDIT);
         if operations.iter().any(audits) {
             self.resizable.allocate(Usage::Audits)?;
-        }
-        if installed.tables().stations.len() > FEW_SENDERS {
-            self.resizable.allocate(Usage::ManySenders)?;
         }
         let mut full = Ok(());
         for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {

@@ -114,6 +114,9 @@ impl Steps {
         if let Some(domain) = self.domains.get_mut(&wanted.domain) {
             domain.interfaces = interfaces.values().map(|it| it.ifindex).collect();
         }
+        if bindings.iter().any(|(_, binding)| *binding != Binding::default()) {
+            state.maps.resizable.allocate(Usage::Chains)?;
+        }
         let differs =
             |(endpoint, binding): &(u32, Binding)| *binding != self.bindings.get(endpoint).copied().unwrap_or_default();
         let changed = Vec::from_iter(bindings.into_iter().filter(differs));
@@ -169,7 +172,6 @@ impl Steps {
         if changed.is_empty() {
             return Ok(());
         }
-        state.maps.resizable.allocate(Usage::Chains)?;
         let stopped = state.maps.step_bindings.put(changed).err();
         self.bindings.extend(
             changed[..stopped.as_ref().map_or(changed.len(), |it| it.done)]
