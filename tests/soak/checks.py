@@ -21,7 +21,8 @@ PERMITTED_DROPS = {
     "restart_daemons": {"router_port"},
     # The daemon refuses a router solicitation whose container is already deleted.
     "run_containers": {"unknown_port", "wrong_vtep", "service_refused"},
-    "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected"},
+    # A DNS client that has given up answers the late reply with an ICMP error to the router.
+    "power_off": ENDPOINT_GONE | {"no_route", "unrelated", "probe_unexpected", "router_port"},
     "power_on": ENDPOINT_GONE | {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected"},
 }
 # Silent ends of the connections that these events break are prompted for up to a minute, and their answers are dropped.
