@@ -21,7 +21,7 @@ use super::bpffs::{Pins, is_persistent};
 use super::maps::elements;
 use super::sizes::LRU_PER_CPU;
 use crate::error::Error;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 use crate::sys::raw_map::RawMap;
 use crate::table::registry::PINNED;
 

@@ -17,7 +17,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::punt::{self, Punted};
 use crate::error::Error;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 
 /// Frames that wait in a paused guest's tap must not use up the buffer of the shared socket.
 const SEND_BUFFER: usize = 64 << 20;

@@ -248,14 +248,14 @@ impl Functions {
 
     /// Fills an unused slot: first the metadata, then the program.
     fn place(state: &MapState, slot: u32, program: &verifier::Program, entry: Function) -> Result<(), Error> {
-        let put = |stopped: crate::sys::bpf_syscall::BatchError| stopped.error;
+        let put = |stopped: crate::sys::map_handle::BatchError| stopped.error;
         state.maps.functions.put(&[(slot, entry)]).map_err(put)?;
         state.maps.chain.put(&[(slot, program.fd())]).map_err(put)
     }
 
     fn clear(state: &MapState, slots: impl Iterator<Item = u32>) -> Result<(), Error> {
         let slots: Vec<u32> = slots.collect();
-        let stopped = |stopped: crate::sys::bpf_syscall::BatchError| stopped.error;
+        let stopped = |stopped: crate::sys::map_handle::BatchError| stopped.error;
         state.maps.chain.remove(&slots).map_err(stopped)?;
         state.maps.functions.remove(&slots).map_err(stopped)
     }

@@ -12,7 +12,7 @@ use nix::libc;
 use super::instructions;
 use crate::bpf::object;
 use crate::error::Error;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 
 /// Commands of bpf(2) (`enum bpf_cmd`).
 const UPDATE: libc::c_long = 2;

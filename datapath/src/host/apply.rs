@@ -23,8 +23,8 @@ use crate::lower::{Inputs, Interfaces, Tunnels, assign_tunnel_ids, keep_tunnels_
 use crate::port::binding::HostInterfaces;
 use crate::port::carrier;
 use crate::port::setup::{PortSetup, PortState};
-use crate::sys::bpf_syscall::BatchError;
 use crate::sys::links::owner_of;
+use crate::sys::map_handle::BatchError;
 use crate::table::ids::{DomainIds, LocalIds};
 use crate::table::registry::{Entry, Key, Operation, Tables};
 use crate::table::tables::address;

@@ -12,7 +12,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::bpf::maps::Maps;
 use crate::error::Error;
-use crate::sys::bpf_syscall::Cursor;
+use crate::sys::map_handle::Cursor;
 
 /// Number of steps to skip between two scans.
 const PAUSE_STEPS: u32 = 30;

@@ -8,6 +8,7 @@ pub(crate) mod file;
 pub(crate) mod grace;
 pub(crate) mod host_routes;
 pub(crate) mod links;
+pub(crate) mod map_handle;
 pub(crate) mod netlink;
 pub(crate) mod netns;
 pub(crate) mod offload;

@@ -14,7 +14,7 @@ use super::bpffs::{Pins, is_persistent};
 use super::resizable::ResizableMaps;
 use super::sizes::sized_by;
 use crate::error::Error;
-use crate::sys::bpf_syscall::{BatchError, MapHandle};
+use crate::sys::map_handle::{BatchError, MapHandle};
 use crate::table::ids::{EncodedName, LocalIds, Name};
 use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Size, Tables, map_table};
 

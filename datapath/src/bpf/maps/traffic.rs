@@ -9,7 +9,7 @@ use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, MemberKey};
 use super::Maps;
 use crate::bpf::resizable::Usage;
 use crate::error::Error;
-use crate::sys::bpf_syscall::{Cursor, MapHandle};
+use crate::sys::map_handle::{Cursor, MapHandle};
 
 /// The counters in `AUDITS` that do not belong to a rule.
 const RESERVED_COUNTERS: [MemberKey; 2] = [AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED];

@@ -8,7 +8,7 @@ use super::{Maps, NO_PEER, select};
 use crate::bpf::resizable::Usage;
 use crate::diff::installed::Installed;
 use crate::error::Error;
-use crate::sys::bpf_syscall::BatchError;
+use crate::sys::map_handle::BatchError;
 use crate::table::registry::{Entry, Key, Operation};
 
 impl Maps {

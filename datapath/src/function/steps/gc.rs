@@ -9,7 +9,7 @@ use super::slots::Slots;
 use crate::bpf::maps::Maps;
 use crate::bpf::maps::state::MapState;
 use crate::error::Error;
-use crate::sys::bpf_syscall::Cursor;
+use crate::sys::map_handle::Cursor;
 
 /// Each GC round scans `BATCH` entries of flow state. `PAUSE_ROUNDS` rounds are skipped between two full scans.
 const BATCH: usize = 4096;

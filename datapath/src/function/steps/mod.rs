@@ -31,7 +31,7 @@ use crate::bpf::maps::{Maps, shared};
 use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::lower::Interfaces;
-use crate::sys::bpf_syscall::Cursor;
+use crate::sys::map_handle::Cursor;
 use crate::table::ids::DomainIds;
 use crate::table::registry::Operation;
 

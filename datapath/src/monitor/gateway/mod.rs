@@ -25,7 +25,7 @@ use super::probe::sockets::Sockets;
 use crate::bpf::maps::elements;
 use crate::error::Error;
 use crate::lower::LocalVtep;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 use crate::sys::netlink::Netlink;
 use crate::table::tables::address;
 

@@ -10,7 +10,7 @@ use datapath_common::gateway::OnLink;
 use super::election::MISSES;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::seconds;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 use crate::table::tables::ip;
 
 /// Rounds until the next probe: after a reply, and after one or more lost probes.

@@ -25,7 +25,7 @@ use crate::bpf::resizable::ResizableMaps;
 use crate::bpf::service::{PortId, ServiceSender};
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 
 pub(crate) const TCP: u32 = 6;
 /// The VNI that marks a translation as imported from another host.

@@ -18,7 +18,7 @@ use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workloa
 use crate::bpf::service::PortId;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
-use crate::sys::bpf_syscall::{Cursor, MapHandle};
+use crate::sys::map_handle::{Cursor, MapHandle};
 use crate::table::tables::ip;
 
 /// Entries per system call.

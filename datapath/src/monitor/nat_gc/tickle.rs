@@ -13,7 +13,7 @@ use super::targets::Workload;
 use crate::bpf::maps::elements;
 use crate::bpf::service::{PortId, ServiceSender, packet_socket, send_frame};
 use crate::error::Error;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 use crate::table::tables::ip;
 
 const TTL: u8 = 64;

@@ -21,7 +21,7 @@ use super::conntrack_gc::{is_expired, seconds};
 use super::nat_gc::connection_of;
 use crate::bpf::resizable::ResizableMaps;
 use crate::error::Error;
-use crate::sys::bpf_syscall::MapHandle;
+use crate::sys::map_handle::MapHandle;
 
 /// Handles of the maps.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use datapath_common::{Address, FLOW_ENCAPSULATE, FLOW_TUNNEL, Flow, FlowKey, Pee
 
 use crate::bpf::bpffs::Pins;
 use crate::error::Error;
-use crate::sys::bpf_syscall::{Cursor, MapHandle};
+use crate::sys::map_handle::{Cursor, MapHandle};
 use crate::table::tables::ip;
 
 const FLOWS: &str = "FLOWS";
