@@ -34,9 +34,9 @@ class Soak:
         self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), "geneve")]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
-        self.load = Load(self.recorder, self.paths)
+        self.load = Load(self.recorder, self.paths, long)
         self.connections = LongConnections(self.recorder, self.paths)
-        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants, long)
+        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
         self.load_seconds = 0
 
     async def run(self):
@@ -59,6 +59,10 @@ class Soak:
         machine.write_served_files()
         await lab.concurrently([outside.start(), guest.start_hypervisor()])
         await lab.concurrently(tenant.start() for tenant in self.tenants)
+        if not self.long:
+            # A late copy of a SYN leaves a half-open connection there (see `Load.burst`). It must expire in silence.
+            for tenant in self.nat_tenants:
+                lab.sysctl(tenant.outside.name, {"ipv4/tcp_synack_retries": 0})
         await lab.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
         await self.events.await_active(PREFERRED_NODE)
         await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)

@@ -33,7 +33,6 @@ class Events:
     load: Load
     connections: LongConnections
     tenants: list[NatTenant]
-    long: bool
 
     def planned(self):
         """The events that can run in any order."""
@@ -113,9 +112,7 @@ class Events:
         """Starts a container that sends a burst at once, and deletes it."""
         container, host = Machine(f"{tenant.name}-container-{next(container_serials)}"), random.choice(lab.HOSTS)
         await lab.add_namespace(container.name)
-        # A debug build on a busy machine may hold SYNs for over a second while it allocates ports. It must drop none.
-        if self.long:
-            self.recorder.containers.add(container)
+        self.recorder.containers.add(container)
         await cni("ADD", tenant, host, container)
         path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses))
         await self.load.burst(path)
@@ -152,7 +149,8 @@ class Events:
         """Ends interrupted health checks, whose retransmissions would count against this and later events."""
         checks = " or ".join(f"dst [{router}]" for router in inner(BACK, 1))
         await lab.concurrently(lab.run(guest.name, "ss", "--kill", "--tcp", "--all", checks) for guest in backends)
-        await self.recorder.sample(uncounted=backends)
+        with self.recorder.ignoring_retransmissions(backends):
+            await self.recorder.sample()
 
     async def power_off(self):
         # Requests are attributed by their start, so those in flight at the cut must have started in this phase.

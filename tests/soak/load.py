@@ -13,6 +13,8 @@ TFTP_PATHS = {"snat", "internal-lb"}
 TFTP_RATE = 0.5
 BURST_SIZE = 300
 BURST_INTERVAL = 10
+# By then the half-open connection that a late copy of a SYN has opened is gone.
+LATE_COPY_SECONDS = 2
 RENEWAL_INTERVAL = 3
 HTTP_TIMEOUT = 10
 # Unoptimised daemons on a slow machine leave a burst little CPU time. Lost packets are found by the TCP counters.
@@ -30,8 +32,8 @@ initial-interval 2; backoff-cutoff 2;
 
 
 class Load:
-    def __init__(self, recorder, paths):
-        self.recorder, self.paths = recorder, paths
+    def __init__(self, recorder, paths, long):
+        self.recorder, self.paths, self.long = recorder, paths, long
         # Nominal exchanges per second, by (kind, path).
         self.rates = {}
 
@@ -66,6 +68,18 @@ class Load:
             await self.burst(path)
 
     async def burst(self, path):
+        """A debug build on a busy machine may hold SYNs for over a second while it allocates ports.
+
+        The client then retransmits them, and the server gets both copies. Only a long run counts that. No run may drop.
+        """
+        server = next(tenant.outside for tenant in self.recorder.tenants if tenant.name == path.tenant)
+        excused = [] if self.long else [path.client, server]
+        self.recorder.count_retransmissions(excused)
+        with self.recorder.ignoring_retransmissions(excused):
+            await self.send_burst(path)
+            await asyncio.sleep(LATE_COPY_SECONDS if excused else 0)
+
+    async def send_burst(self, path):
         started = time.monotonic()
         url = f"http://{path.url_host}/page#[1-{BURST_SIZE}]"
         parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE, "-m", BURST_TIMEOUT]

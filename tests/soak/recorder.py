@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import Counter
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from . import lab
@@ -42,6 +43,7 @@ class Recorder:
         self.successes = Counter()
         self.failures = []
         self.previous = {}
+        self.uncounted = Counter()
         self.sampling = asyncio.Lock()
 
     def begin(self, event):
@@ -67,7 +69,7 @@ class Recorder:
     def phase_at(self, moment):
         return next(phase for phase in reversed(self.phases) if phase.started <= moment)
 
-    async def sample(self, uncounted=()):
+    async def sample(self):
         """Adds the counters' growth to the current phase. Call it also before removing anything that has counters."""
         async with self.sampling:
             reports = await lab.concurrently(lab.query(host, "drops") for host in self.hosts)
@@ -77,13 +79,26 @@ class Recorder:
                     drops[row["reason"], host, f"{row['domain'] or '-'}/{row['endpoint'] or '-'}"] += row["packets"]
                 self.phases[-1].drops += self.growth(host, drops)
             machines = [machine for tenant in self.tenants for machine in [tenant.outside, *tenant.guests]]
-            for machine in [*machines, *self.containers]:
-                if machine.name in lab.namespaces:
-                    counters = machine.counters()
-                    current = Counter({(machine.name, name): counters[name] for name in RETRANSMISSION_COUNTERS})
-                    growth = self.growth(machine, current)
-                    if machine not in uncounted:
-                        self.phases[-1].retransmissions += growth
+            self.count_retransmissions([*machines, *self.containers])
+
+    def count_retransmissions(self, machines):
+        for machine in machines:
+            if machine.name in lab.namespaces:
+                counters = machine.counters()
+                current = Counter({(machine.name, name): counters[name] for name in RETRANSMISSION_COUNTERS})
+                growth = self.growth(machine, current)
+                if not self.uncounted[machine]:
+                    self.phases[-1].retransmissions += growth
+
+    @contextmanager
+    def ignoring_retransmissions(self, machines):
+        """Discards what these machines have retransmitted since they were last counted, up to the end of the block."""
+        self.uncounted.update(machines)
+        try:
+            yield
+            self.count_retransmissions(machines)
+        finally:
+            self.uncounted.subtract(machines)
 
     def growth(self, source, current):
         growth = current - self.previous.get(source, Counter())
