@@ -40,7 +40,6 @@ id=bench$$
 samples=$(mktemp)
 
 clean_up() {
-    [[ ! -e $samples.timed ]] || time_programs 0
     stop_servers
     unmake_ways
     rm -rf "$samples" "$samples".*

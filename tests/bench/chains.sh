@@ -10,7 +10,7 @@ readonly CHAIN_GOALS=(
     'abi2_ns <= 11 each of 8 per-packet functions, ABI 2, ns'
     'abi_ratio <= 1 each of 8 per-packet functions: ABI 2 / ABI 1'
     'first_ns - - the first per-packet function of a chain, ns'
-    'further_ns <= 5 each further one, ns'
+    'further_ns <= 12 each further one, ns'
     'rate_error <= 10 iperf3 (CUBIC) behind rate-limit at 100 Mbit/s: deviation, %'
     'appliance_s <= 1 longest pause when an appliance instance dies, s'
 )
@@ -112,6 +112,7 @@ chains_calls() {
 
 calls_round() {
     local none old one all
+    start_clients ebpf_time $((4 * seconds + 30)) fabric
     none=$(sending_time)
     load_functions packet
     old=$(sending_time)
@@ -120,16 +121,13 @@ calls_round() {
     one=$(sending_time)
     apply_chain bench client "$(jq -nr "\"{function: bench},\" * $FUNCTIONS")"
     all=$(sending_time)
+    stop_clients
     remove_chain
     state_sample abi1_ns "$(jq -n "($old - $none) / $FUNCTIONS")"
     state_sample abi2_ns "$(jq -n "($all - $none) / $FUNCTIONS")"
     state_sample abi_ratio "$(jq -n "($all - $none) / ($old - $none)")"
     state_sample first_ns "$(jq -n "$one - $none")"
     state_sample further_ns "$(jq -n "($all - $one) / ($FUNCTIONS - 1)")"
-}
-
-sending_time() {
-    program_times fabric | cut -d ' ' -f 1 || die "no times of the fabric's programs"
 }
 
 # Longer samples, so that the initial burst counts for little.

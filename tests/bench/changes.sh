@@ -119,14 +119,12 @@ changes() {
     sleep 2
     exec {ask}> >(exec "$(tool fabric-generations)" "$(dirname "$(find "/run/fabric-lab/$id/fab1/bpf" -name FLOWS)")" >"$samples.slow")
     within 5 grep -qs 0 "$samples.slow" || die "the flows of fab1 cannot be read"
-    time_programs 1
-    packets=$(hooked_runs fab1)
+    packets=$(packets_received fab1)
     before=$(daemon_ticks fab1)
     rate=$("$load_tool" changes --api "$(api_of fab1)" --manifests "$samples.fleet/changes" --seconds "$period") ||
         die "the changes were refused"
     after=$(daemon_ticks fab1)
-    packets=$(($(hooked_runs fab1) - packets))
-    time_programs 0
+    packets=$(($(packets_received fab1) - packets))
     echo >&"$ask"
     within 5 two_lines "$samples.slow" || die "the flows of fab1 cannot be read again"
     exec {ask}>&-
@@ -141,16 +139,9 @@ two_lines() {
     (($(wc -l <"$1") >= 2))
 }
 
-# Runs of the first programs of a host: one at its underlay, one at its workloads' interfaces.
-hooked_runs() {
-    local pin sum=0 number
-    for number in $(find "/run/fabric-lab/$id/$1/bpf/fabric" -path '*/hooks/*-from_*-tcx' | while read -r pin; do
-        bpftool -j link show pinned "$pin" | jq .prog_id
-    done | sort -u); do
-        read -r _ number < <(program_time "$number")
-        sum=$((sum + number))
-    done
-    printf '%s\n' "$sum"
+# The packets that a host has received from the underlay and from its workloads.
+packets_received() {
+    ip -n "$id-$1" -j -s link show type veth | jq 'map(.stats64.rx.packets) | add'
 }
 
 # Ticks of CPU time that a host's daemon took.

@@ -189,7 +189,7 @@ measure_series() {
 sample() {
     local round=$1 row=$2 state=$3 way=$4 value
     if [[ $row == ebpf_time ]]; then
-        value=$(program_times "$way" run_client) || return
+        value=$(program_times "$way") || return
         printf '%s %s %s %s %s 0\n' "$round" ebpf_send "$state" "$way" "${value% *}" >>"$samples"
         printf '%s %s %s %s %s 0\n' "$round" ebpf_receive "$state" "$way" "${value#* }" >>"$samples"
     else

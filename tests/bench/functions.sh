@@ -44,14 +44,16 @@ measure_functions() {
 
 # functions_round ROUND
 functions_round() {
-    local kind times none=''
+    local kind time none=''
     offload fabric on
+    start_clients ebpf_time $((3 * seconds + 30)) fabric
     for kind in none flow packet; do
         [[ $kind == none ]] || load_functions "$kind"
-        times=$(program_times fabric) || die "no times of the fabric's programs"
-        if [[ $kind == none ]]; then none=${times% *}; else remove_functions; fi
-        printf '%s functions on %s %s 0\n' "$1" "$kind" "${times% *}" >>"$samples"
+        time=$(sending_time)
+        if [[ $kind == none ]]; then none=$time; else remove_functions; fi
+        printf '%s functions on %s %s 0\n' "$1" "$kind" "$time" >>"$samples"
     done
-    awk -v round="$1" -v none="$none" -v all="${times% *}" -v count="$FUNCTIONS" \
+    stop_clients
+    awk -v round="$1" -v none="$none" -v all="$time" -v count="$FUNCTIONS" \
         'BEGIN { print round, "functions on each", (all - none) / count, 0 }' >>"$samples"
 }

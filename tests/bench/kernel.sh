@@ -1,35 +1,37 @@
 # shellcheck shell=bash
-# What the kernel says of a measurement: CPU time of the whole machine, run time of eBPF programs.
-# shellcheck disable=SC2154 # the ways are ways.sh's
+# CPU time in the kernel: that of the whole machine, and that of eBPF programs.
+# shellcheck disable=SC2154 # set by bench.sh and the files beside this one
 
-readonly STATISTICS=/proc/sys/kernel/bpf_stats_enabled
+# More frequent samples slow the traffic down.
+readonly SAMPLE_NANOSECONDS=200003
 
 # Nanoseconds that all CPUs were busy since boot, without what a hypervisor took.
 busy() {
     awk -v hz="$(getconf CLK_TCK)" '$1 == "cpu" { printf "%.0f\n", ($2 + $3 + $4 + $7 + $8) * 1e9 / hz; exit }' /proc/stat
 }
 
-# Whether programs are timed; that costs each run some time, so it is on only where it is asked for.
-time_programs() {
-    : >"$samples.timed"
-    printf '%s\n' "$1" >"$STATISTICS"
-}
-
-# program_time NUMBER: nanoseconds and runs.
-program_time() {
-    bpftool -j prog show id "$1" | jq -r '"\(.run_time_ns // 0) \(.run_cnt // 0)"'
-}
-
-# program_times WAY [TRAFFIC]: nanoseconds per packet sent and received, while `TRAFFIC WAY` runs.
+# program_times WAY: resumes the way's client of the row ebpf_time for one sample. Prints the nanoseconds per packet in the
+# sending and in the receiving host's programs, with their helpers. Both run on the client's CPU.
+#
+# It samples call stacks, because the kernel's own statistics can only be enabled for all programs of the machine.
 program_times() {
-    local way=$1 before after
-    time_programs 1
-    before="$(program_time "${program[$way-sends]}") $(program_time "${program[$way-receives]}")"
-    "${2:-udp_64_byte_packets}" "$way" >/dev/null || { time_programs 0 && return 1; }
-    after="$(program_time "${program[$way-sends]}") $(program_time "${program[$way-receives]}")"
-    time_programs 0
-    awk -v before="$before" -v after="$after" 'BEGIN {
-        split(before, b); split(after, a)
-        if (a[2] <= b[2] || a[4] <= b[4]) exit 1
-        print (a[1] - b[1]) / (a[2] - b[2]), (a[3] - b[3]) / (a[4] - b[4]) }'
+    local packets
+    packets=$(datagrams_out "${client[$1]}")
+    perf record -q -B -N --no-bpf-event -C 0 -e cpu-clock:k -c "$SAMPLE_NANOSECONDS" -g -o "$samples.perf" -- \
+        bash -c "kill -CONT ${client_pid[$1]} && sleep $seconds && kill -STOP ${client_pid[$1]}" || return
+    packets=$(($(datagrams_out "${client[$1]}") - packets))
+    perf script -i "$samples.perf" -F ip,sym | awk -v RS= -v period="$SAMPLE_NANOSECONDS" -v packets="$packets" '
+        /bpf_prog_[0-9a-f]+_((stub_)?from_underlay|minimal_receive)/ { receiving++; next }
+        /bpf_prog_[0-9a-f]+_((stub_)?from_endpoint|minimal_send|chain|commit|steps|emit)/ { sending++ }
+        END { if (!sending || !receiving) exit 1; print sending * period / packets, receiving * period / packets }'
+}
+
+datagrams_out() {
+    in_namespace "$1" nstat -asz UdpOutDatagrams | awk 'NR == 2 { print $2 }'
+}
+
+sending_time() {
+    local times
+    times=$(program_times fabric) || die "perf found no samples in Fabric's programs"
+    echo "${times% *}"
 }

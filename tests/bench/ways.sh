@@ -16,8 +16,6 @@ readonly WORKLOAD_MTU=1430
 # meet, as "namespace device": of the client's side, of the server's, and the one where the server's side takes packets
 # off the wire.
 declare -A client=() server=() address=() sending=() receiving=() arriving=()
-# Numbers of the first programs of WAY-sends and WAY-receives: time that they tail-call counts as theirs.
-declare -A program=()
 declare -a made=() holders=()
 
 lab() {
@@ -146,20 +144,17 @@ make_minimal() {
         ip -n "$id-minimal-w$n" neighbour add "10.0.0.$far" lladdr "$(mac_of "$id-minimal-w$far" eth0)" dev eth0
         hold "$host" "$(tool fabric-minimal)" \
             eth0 "192.0.2.12$n" "$(mac_of "$host" eth0)" "192.0.2.12$far" "$(mac_of "$id-minimal-h$far" eth0)" \
-            work "10.0.0.$n" "$(mac_of "$id-minimal-w$n" eth0)" "10.0.0.$far" "$(mac_of "$id-minimal-w$far" eth0)" >"$samples.programs$n"
+            work "10.0.0.$n" "$(mac_of "$id-minimal-w$n" eth0)" "10.0.0.$far" "$(mac_of "$id-minimal-w$far" eth0)"
     done
-    read -r "program[minimal-sends]" _ <"$samples.programs1"
-    read -r _ "program[minimal-receives]" <"$samples.programs2"
 }
 
-# hold NAMESPACE COMMAND…: runs it until we end, however we do: its input ends with us. Prints what it says to be ready.
+# hold NAMESPACE COMMAND…: runs it until we end, however we do: its input ends with us. Returns when it prints "ready".
 hold() {
     local said=$samples.said
     [[ -p $samples.life ]] || { mkfifo "$samples.life" && exec {life}<>"$samples.life"; }
     nsenter --net="/run/netns/$1" "${@:2}" <"$samples.life" >"$said" {life}>&- &
     holders+=("$!")
     within 20 grep -qs ready "$said" || die "${*:2:1} is not ready after 20 s"
-    sed 's/ready *//' "$said"
     rm -f "$said"
 }
 
@@ -186,22 +181,11 @@ make_fabric_routed() {
     sending[$way]="$id-client eth0,$id-fab1 $(host_side "$id-client" "$id-fab1"),$id-fab1 eth0"
     receiving[$way]="$id-fab2 eth0,$id-fab2 $(host_side "$id-server" "$id-fab2"),$id-server eth0"
     arriving[$way]="$id-fab2 eth0"
-    program[$way-sends]=$(hooked fab1 "$id-fab1" "$(host_side "$id-client" "$id-fab1")" from_endpoint)
-    program[$way-receives]=$(hooked fab2 "$id-fab2" eth0 from_underlay)
 }
 
 # The same with the binaries in FABRIC_PREVIOUS, in a lab of its own.
 make_previous() {
     id=$id-p FABRIC_BIN=$FABRIC_PREVIOUS make_fabric_routed previous
-}
-
-# hooked HOST NAMESPACE DEVICE PROGRAM: number of the first program of the fabric's hook there.
-hooked() {
-    local index pin
-    index=$(ip -n "$2" -j link show "$3" | jq '.[0].ifindex')
-    pin=$(find "/run/fabric-lab/$id/$1/bpf/fabric" -path "*/hooks/$index-$4-tcx")
-    [[ -n $pin ]] || die "$4 is not attached to $3 of $1"
-    bpftool -j link show pinned "$pin" | jq .prog_id
 }
 
 # host_side WORKLOAD HOST: the name of the other end of its eth0.

@@ -1,5 +1,5 @@
 //! Attaches the minimal tunnel of `ebpf/src/bin/minimal.rs`, the baseline of `tests/bench.sh datapath`, in the current
-//! network namespace. Prints the IDs of its send and receive programs, and runs until standard input is closed.
+//! network namespace. Prints `ready`, and runs until standard input is closed.
 
 use std::env;
 use std::error::Error;
@@ -78,9 +78,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         ifindex: if_nametoindex(interface)?,
     };
     put(&mut ebpf, "WORKLOADS", u32::from_ne_bytes(address.octets()), workload)?;
-    let send = attach(&mut ebpf, "minimal_send", interface)?;
-    let receive = attach(&mut ebpf, "minimal_receive", uplink)?;
-    writeln!(io::stdout(), "ready {send} {receive}")?;
+    attach(&mut ebpf, "minimal_send", interface)?;
+    attach(&mut ebpf, "minimal_receive", uplink)?;
+    writeln!(io::stdout(), "ready")?;
     io::copy(&mut io::stdin(), &mut io::sink())?;
     Ok(())
 }
@@ -100,12 +100,11 @@ fn put<V: Pod>(ebpf: &mut Ebpf, map: &'static str, key: u32, value: V) -> Result
     Ok(map.insert(key, value, 0)?)
 }
 
-/// Loads and attaches a program, and returns its ID.
-fn attach(ebpf: &mut Ebpf, program: &'static str, interface: &str) -> Result<u32, Box<dyn Error>> {
+fn attach(ebpf: &mut Ebpf, program: &'static str, interface: &str) -> Result<(), Box<dyn Error>> {
     let program: &mut SchedClassifier = ebpf.program_mut(program).ok_or(program)?.try_into()?;
     object::load(program)?;
     program.attach(interface, TcAttachType::Ingress)?;
-    Ok(program.info()?.id())
+    Ok(())
 }
 
 /// Builds the header template: the outer headers, with zero lengths and checksums, and the inner Ethernet header.
