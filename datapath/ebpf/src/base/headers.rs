@@ -14,10 +14,19 @@ macro_rules! headers {
     )+ };
 }
 
-headers!(u32 Ethernet Ipv4 Ipv6 Fragment Extension Udp Tcp Vxlan Geneve GeneveOption Arp Icmp Icmp6 Neighbour LinkOption);
+headers!(u32 MacPair Ethernet Ipv4 Ipv6 Fragment Extension Udp Tcp Vxlan UdpTunnel Geneve GeneveOption Arp Icmp Icmp6 Neighbour LinkOption);
 
 /// A MAC address as three words in memory order.
 pub type MacWords = [u16; 3];
+
+/// The two MAC addresses of a frame. Loading them as words is cheaper than as the fields of [`Ethernet`].
+pub type MacPair = [u32; 3];
+
+#[inline(always)]
+pub fn mac_pair(addresses: &[u8; 12]) -> MacPair {
+    // SAFETY: same size, and any bytes are valid words.
+    unsafe { core::mem::transmute(*addresses) }
+}
 
 /// Ethernet II.
 #[repr(C)]
@@ -130,6 +139,14 @@ pub struct Vxlan {
     pub flags: u32,
     /// VNI in the first 24 bits, then 8 reserved ones.
     pub vni: u32,
+}
+
+/// A UDP header, and the VXLAN or Geneve header behind it.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct UdpTunnel {
+    pub udp: Udp,
+    pub header: Vxlan,
 }
 
 /// Geneve without options (RFC 8926 section 3.4).

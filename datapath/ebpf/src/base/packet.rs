@@ -1,6 +1,8 @@
 //! The one bounds-checked way to a packet's bytes. A reference borrows the packet, and whatever may move the bytes takes
 //! it mutably, so that no stale pointer can be used.
 
+use core::ptr;
+
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::generated::{
     bpf_csum_diff, bpf_skb_change_tail, bpf_skb_load_bytes, bpf_skb_pull_data, bpf_skb_store_bytes,
@@ -198,6 +200,20 @@ impl Packet {
         Ok(unsafe { &*(start as *const H) })
     }
 
+    /// [`Self::linear`] and [`Self::at`], with one bounds check if the header is linear already.
+    #[inline(always)]
+    pub fn pull<H: Header>(&mut self, offset: usize) -> Option<&H> {
+        let header = match self.at::<H>(offset) {
+            Ok(header) => ptr::from_ref(header),
+            Err(_) => {
+                self.linear(offset + size_of::<H>()).ok()?;
+                self.at::<H>(offset).ok()?
+            }
+        };
+        // SAFETY: `at` has returned it, and nothing has moved the bytes since.
+        Some(unsafe { &*header })
+    }
+
     /// As [`Self::at`], to write.
     #[inline(always)]
     pub fn at_mut<H: Header>(&mut self, offset: usize) -> Result<&mut H, Reason> {
@@ -214,6 +230,6 @@ impl Packet {
 #[inline(always)]
 pub fn sum<const N: usize>(buffer: &mut [u8; N]) -> u16 {
     // SAFETY: the buffer has `N` bytes, and the helper accepts a null pointer with length 0.
-    let sum = unsafe { bpf_csum_diff(core::ptr::null_mut(), 0, buffer.as_mut_ptr().cast(), N as u32, 0) };
+    let sum = unsafe { bpf_csum_diff(ptr::null_mut(), 0, buffer.as_mut_ptr().cast(), N as u32, 0) };
     !folded(u64::from(sum as u32))
 }

@@ -8,7 +8,7 @@ use datapath_common::{Count, FLOW_EDGE, FLOW_TUNNEL, Flow, FlowKey};
 use super::{connection, quota, seal};
 use crate::base::address;
 use crate::base::fields::NO_STATE;
-use crate::base::headers::ETHERNET;
+use crate::base::headers::{ETHERNET, MacPair, mac_pair};
 use crate::base::maps::{FLOWS, GENERATIONS};
 use crate::base::walk::{Walk, tick};
 use crate::parse::quick::Quick;
@@ -16,14 +16,14 @@ use crate::parse::quick::Quick;
 /// Copies into the walk the decision for a packet like this from an interface (0: from a tunnel), if there is one that still holds,
 /// and returns where it stands. Who follows it says so before ([`tell`]).
 #[inline(always)]
-pub fn find(walk: &mut Walk, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -> Option<*mut Flow> {
+pub fn find(walk: &mut Walk, ifindex: u32, frame: &MacPair, outer: &[u8; 16]) -> Option<*mut Flow> {
     let entry = FLOWS.get_ptr_mut(&walk.key)?;
     copy(walk, entry, ifindex, frame, outer).map(|()| entry)
 }
 
 /// Copies a cache entry into the packet context, and checks that it is valid for the packet.
 #[inline(always)]
-pub fn copy(walk: &mut Walk, entry: *const Flow, ifindex: u32, frame: &[u8; 12], outer: &[u8; 16]) -> Option<()> {
+pub fn copy(walk: &mut Walk, entry: *const Flow, ifindex: u32, frame: &MacPair, outer: &[u8; 16]) -> Option<()> {
     // SAFETY: the kernel's entry, which this CPU does nothing else with; the walk is this CPU's.
     if !unsafe { seal::copy(entry, &raw mut walk.flow, &walk.key, ifindex) } {
         return None;
@@ -73,23 +73,20 @@ pub fn counted(entry: Option<*const Flow>) -> Count {
 
 /// Whether the two MAC addresses of two frames are the same.
 #[inline(always)]
-fn same(a: &[u8; 12], b: &[u8; 12]) -> bool {
-    // SAFETY: same size, and any bytes are valid words.
-    let (a, b): ([u32; 3], [u32; 3]) = unsafe { (core::mem::transmute(*a), core::mem::transmute(*b)) };
+fn same(a: &[u8; 12], b: &MacPair) -> bool {
+    let a = mac_pair(a);
     (a[0] ^ b[0]) | (a[1] ^ b[1]) | (a[2] ^ b[2]) == 0
 }
 
 /// Whether nothing it depends on has changed.
 #[inline(always)]
 fn current(flow: &Flow) -> bool {
-    let mut changed = 0;
-    for (slot, generation) in flow.slots.into_iter().zip(flow.generations) {
-        match GENERATIONS.get(slot) {
-            Some(current) => changed |= current ^ generation,
-            None => return false,
-        }
-    }
-    changed == 0
+    let is_current = |index: usize| {
+        GENERATIONS
+            .get(flow.slots[index])
+            .is_some_and(|it| *it == flow.generations[index])
+    };
+    is_current(0) && is_current(1) && is_current(2)
 }
 
 /// Remembers the walk's decision, if packets of the flow may use it. Else what turned the connection to another state makes

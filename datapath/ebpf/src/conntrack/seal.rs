@@ -19,7 +19,6 @@ use datapath_common::{
     remote_station,
 };
 
-use crate::base::address;
 use crate::base::headers::MacWords;
 use crate::base::maps::SECRETS;
 use crate::base::owner::mac_bytes;
@@ -130,15 +129,15 @@ fn make(factors: &mut Factors) {
 /// The part of a sum that is about the packet.
 #[inline(always)]
 fn name(key: &FlowKey, ifindex: u32, factors: &Factors) -> u64 {
-    let two = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
-    let ([a, b, c, d], [e, f, g, h]) = (address::aligned(&key.source), address::aligned(&key.destination));
+    // SAFETY: the offsets below are within the key. It is in a map value, where BPF loads need no alignment.
+    let word = |offset: usize| unsafe { ptr::from_ref(key).byte_add(offset).cast::<u64>().read() };
     let words: [u64; FLOW_NAME] = [
-        two(key.ingress, key.ports),
-        two(key.protocol, ifindex),
-        two(a, b),
-        two(c, d),
-        two(e, f),
-        two(g, h),
+        word(offset_of!(FlowKey, ingress)),
+        u64::from(key.protocol) | u64::from(ifindex) << 32,
+        word(offset_of!(FlowKey, source)),
+        word(offset_of!(FlowKey, source) + 8),
+        word(offset_of!(FlowKey, destination)),
+        word(offset_of!(FlowKey, destination) + 8),
     ];
     let terms = words
         .into_iter()

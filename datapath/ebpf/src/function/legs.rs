@@ -84,22 +84,11 @@ pub fn step(slot: u32) -> Option<&'static mut Step> {
     STEPS.get_ptr_mut(slot).map(|step| unsafe { &mut *step })
 }
 
-/// Takes the next pending step.
+/// The position of the step that a packet passes as number `index`. Replies pass the steps in reverse.
 #[inline(always)]
-pub fn next(leg: &mut Leg) -> Option<&'static mut Step> {
-    let mut bit = leg.word & LEG_PENDING;
-    if leg.word & LEG_REVERSE == 0 {
-        bit &= bit.wrapping_neg();
-    } else {
-        bit |= bit >> 1;
-        bit |= bit >> 2;
-        bit |= bit >> 4;
-        bit ^= bit >> 1;
-    }
-    // eBPF has no bit scan. This is a lookup by the de Bruijn sequence 0b0001_1101.
-    let step = at(leg, 0x3457_2610 >> ((bit * 0x1d) >> 3 & 0x1c) & 7);
-    leg.word &= !bit;
-    step
+pub fn position(word: u32, index: usize) -> u32 {
+    // Without a branch, the verifier checks the callers' loops once for both directions.
+    (index as u32 ^ (word / LEG_REVERSE % 2).wrapping_neg()) % STEPS_MAX as u32
 }
 
 /// Skips the steps up to `Leg::slot`. If that step has left the chain, the packet passes the whole new chain.
@@ -108,8 +97,11 @@ pub fn resume(leg: &mut Leg) {
     let (Some(passed), whole) = (step(leg.slot), leg.word) else {
         return;
     };
-    for _ in 0..STEPS_MAX {
-        if next(leg).is_some_and(|step| step.id == passed.id) {
+    for index in 0..STEPS_MAX {
+        let position = position(whole, index);
+        let step = at(leg, position);
+        leg.word &= !(1 << position);
+        if step.is_some_and(|step| step.id == passed.id) {
             return;
         }
     }

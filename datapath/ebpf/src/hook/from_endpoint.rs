@@ -10,7 +10,7 @@ use datapath_common::{FLOW_ROUTED, Reason, SLOT_SLOW_ENDPOINT};
 
 use super::stub;
 use crate::base::fields::{Load, Owner};
-use crate::base::headers::{ETHERNET, Ethernet};
+use crate::base::headers::{ETHERNET, Ethernet, ether};
 use crate::base::maps::{PORTS, SETTINGS};
 use crate::base::packet::Packet;
 use crate::base::walk::Walk;
@@ -46,37 +46,38 @@ pub fn from_endpoint(ctx: TcContext) -> i32 {
 /// What becomes of the packet if its decision is known.
 #[inline(always)]
 fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
-    packet.linear(ETHERNET).ok()?;
-    let frame = packet.at::<Ethernet>(0).ok()?;
-    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
     if packet.tagged() {
         return None;
     }
     let walk = Walk::resume()?;
     walk.key.ingress = endpoint;
-    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key)?;
+    match packet.pull::<Ethernet>(0)?.ether_type {
+        ether::IPV4 => ip::<true>(packet, walk),
+        ether::IPV6 => ip::<false>(packet, walk),
+        _ => None,
+    }
+}
+
+#[inline(always)]
+fn ip<const V4: bool>(packet: &mut Packet, walk: &mut Walk) -> Option<i32> {
+    let quick = quick::parse::<V4>(packet, ETHERNET, &mut walk.key)?;
     if quick.is_midstream()
-        && let Some(action) = cached(packet, walk, &quick, &addresses, endpoint)
+        && let Some(action) = cached(packet, walk, &quick)
     {
         return Some(action);
     }
     walk.ifindex = packet.ifindex();
-    megaflow::enter(packet, walk, &quick, &addresses);
+    megaflow::enter(packet, walk, &quick, packet.at(0).ok()?);
     None
 }
 
 #[inline(always)]
-fn cached(packet: &mut Packet, walk: &mut Walk, quick: &Quick, addresses: &[u8; 12], endpoint: u32) -> Option<i32> {
-    let entry = flow::find(walk, packet.ifindex(), addresses, &[0; 16])?;
+fn cached(packet: &mut Packet, walk: &mut Walk, quick: &Quick) -> Option<i32> {
+    let entry = flow::find(walk, packet.ifindex(), packet.at(0).ok()?, &[0; 16])?;
     let flow = &walk.flow;
-    let owner = Owner {
-        domain: flow.domain,
-        endpoint,
-    };
     if quick.longest > flow.mtu as usize || flow.flags & FLOW_ROUTED != 0 && quick.ttl <= 1 {
         return None;
     }
-    let settings = SETTINGS.get(0)?;
     flow::tell(walk, entry, quick, packet.len())?;
     let flow = &walk.flow;
     let load = Load {
@@ -87,12 +88,22 @@ fn cached(packet: &mut Packet, walk: &mut Walk, quick: &Quick, addresses: &[u8; 
         fast: true,
     };
     let length = packet.len();
-    if flow.flags & chain::INDIRECT != 0 {
-        return chain::leave_fast(packet, walk, &load, owner).map(|r| action(r, owner, length));
-    }
-    match send::follow(packet, flow, &load, settings) {
-        // The slow path says so to the workload.
-        Err(Reason::Mtu) => None,
-        result => Some(action(result, owner, length)),
+    let result = if flow.flags & chain::INDIRECT != 0 {
+        chain::leave_fast(packet, walk, &load, sender(walk))?
+    } else {
+        match send::follow(packet, flow, &load, SETTINGS.get(0)?) {
+            // The slow path says so to the workload.
+            Err(Reason::Mtu) => return None,
+            result => result,
+        }
+    };
+    Some(action(result, sender(walk), length))
+}
+
+#[inline(always)]
+fn sender(walk: &Walk) -> Owner {
+    Owner {
+        domain: walk.flow.domain,
+        endpoint: walk.key.ingress,
     }
 }

@@ -38,13 +38,20 @@ pub fn from_outside(ctx: TcContext) -> i32 {
 
 #[inline(always)]
 fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
-    packet.linear(ETHERNET).ok()?;
-    let frame = packet.at::<Ethernet>(0).ok()?;
-    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
     let walk = Walk::resume()?;
     walk.key.ingress = TRANSIT_IN | FLOW_TUNNEL;
-    let quick = quick::parse(packet, ether_type, ETHERNET, &mut walk.key).filter(quick::Quick::is_midstream)?;
-    let entry = flow::find(walk, 0, &addresses, &address::address([packet.ifindex(), 0, 0, 0]))?;
+    let quick = match packet.pull::<Ethernet>(0)?.ether_type {
+        ether::IPV4 => quick::parse::<true>(packet, ETHERNET, &mut walk.key),
+        ether::IPV6 => quick::parse::<false>(packet, ETHERNET, &mut walk.key),
+        _ => None,
+    };
+    let quick = quick.filter(quick::Quick::is_midstream)?;
+    let entry = flow::find(
+        walk,
+        0,
+        packet.at(0).ok()?,
+        &address::address([packet.ifindex(), 0, 0, 0]),
+    )?;
     if quick.longest > walk.flow.mtu as usize || quick.ttl <= 1 {
         return None;
     }

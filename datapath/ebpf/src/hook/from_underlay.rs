@@ -6,7 +6,7 @@ use aya_ebpf::programs::TcContext;
 use datapath_common::{FLOW_GENEVE, FLOW_TUNNEL, Reason, Settings};
 
 use crate::base::fields::{Inner, Owner};
-use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6};
+use crate::base::headers::{ETHERNET, Ethernet, ether};
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
@@ -15,7 +15,7 @@ use crate::base::{address, words};
 use crate::conntrack::flow;
 use crate::output::drop::action;
 use crate::output::{decap, device, trace};
-use crate::parse::outer::{Outer, ours};
+use crate::parse::outer::{self, Outer};
 use crate::parse::quick::{self, Quick};
 use crate::parse::tunnel;
 use crate::pipeline::{chain, megaflow, vtep};
@@ -27,74 +27,62 @@ pub fn from_underlay(ctx: TcContext) -> i32 {
     let Some(settings) = SETTINGS.get(0) else {
         return TC_ACT_UNSPEC;
     };
-    let Some(outer) = ours(&mut packet, settings) else {
+    let action = match packet.protocol() {
+        ether::IPV4 => fast::<true>(&mut packet, settings),
+        ether::IPV6 => fast::<false>(&mut packet, settings),
+        _ => None,
+    };
+    if let Some(action) = action {
+        return action;
+    }
+    if outer::ours(&mut packet, settings).is_none() {
         trace::end(Owner::NOBODY, TC_ACT_UNSPEC, 0);
         return TC_ACT_UNSPEC;
-    };
-    if let Some(action) = fast(&mut packet, &outer, settings) {
-        return action;
     }
     vtep::enter(&ctx, false)
 }
 
-/// What becomes of the packet if its decision is known.
+/// Forwards a tunnel packet from the caches. Each pair of families gets a copy, so that all header offsets are constants.
 #[inline(always)]
-fn fast(packet: &mut Packet, outer: &Outer, settings: &Settings) -> Option<i32> {
-    if outer.fragment || !outer.sound {
-        return None;
-    }
-    // One copy of the fast path per family, so that all header offsets are constants. A sound header has no options.
-    if outer.v4 {
-        let source = address::mapped(address::words(&outer.source)[3]);
-        plain(
-            packet,
-            &Outer {
-                udp: ETHERNET + size_of::<Ipv4>(),
-                source,
-                ..*outer
-            },
-            settings,
-        )
-    } else {
-        plain(
-            packet,
-            &Outer {
-                udp: ETHERNET + size_of::<Ipv6>(),
-                ..*outer
-            },
-            settings,
-        )
-    }
-}
-
-#[inline(always)]
-fn plain(packet: &mut Packet, outer: &Outer, settings: &Settings) -> Option<i32> {
-    let (vni, start) = tunnel::plain(packet, outer)?;
-    known(packet, outer, vni, start, settings)
+fn fast<const V4: bool>(packet: &mut Packet, settings: &Settings) -> Option<i32> {
+    let outer = outer::plain::<V4>(packet, settings)?;
+    let (vni, start) = tunnel::plain(packet, &outer)?;
+    known(packet, &outer, vni, start, settings)
 }
 
 /// What becomes of the frame at `start` that came in a tunnel, if its decision is known.
 #[inline(always)]
 pub fn known(packet: &mut Packet, outer: &Outer, vni: u32, start: usize, settings: &Settings) -> Option<i32> {
-    packet.linear(start + ETHERNET).ok()?;
-    let frame = packet.at::<Ethernet>(start).ok()?;
-    let (addresses, ether_type) = (frame.addresses(), frame.ether_type);
     let walk = Walk::resume()?;
     walk.key.ingress = vni | FLOW_TUNNEL;
-    let quick = quick::parse(packet, ether_type, start + ETHERNET, &mut walk.key)?;
+    match packet.pull::<Ethernet>(start)?.ether_type {
+        ether::IPV4 => ip::<true>(packet, walk, (outer, start), settings),
+        ether::IPV6 => ip::<false>(packet, walk, (outer, start), settings),
+        _ => None,
+    }
+}
+
+#[inline(always)]
+fn ip<const V4: bool>(
+    packet: &mut Packet,
+    walk: &mut Walk,
+    (outer, start): (&Outer, usize),
+    settings: &Settings,
+) -> Option<i32> {
+    let quick = quick::parse::<V4>(packet, start + ETHERNET, &mut walk.key)?;
     if start != 0 && device::needed(packet, settings, outer.geneve, walk.key.protocol) {
         return Some(TC_ACT_UNSPEC);
     }
     if quick.is_midstream()
-        && let Some(action) = cached(packet, walk, &quick, &addresses, (outer, start), settings)
+        && let Some(action) = cached(packet, walk, &quick, (outer, start), settings)
     {
         return Some(action);
     }
     let arrival = &mut walk.arrival;
-    (arrival.vni, arrival.start, arrival.by_device) = (vni, start as u32, start == 0);
+    (arrival.vni, arrival.start, arrival.by_device) = (walk.key.ingress & !FLOW_TUNNEL, start as u32, start == 0);
     (arrival.geneve, arrival.v4, arrival.ecn) = (outer.geneve, outer.v4, outer.ecn);
     (walk.ifindex, walk.flow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
-    megaflow::enter(packet, walk, &quick, &addresses);
+    megaflow::enter(packet, walk, &quick, packet.at(start).ok()?);
     None
 }
 
@@ -103,11 +91,10 @@ fn cached(
     packet: &mut Packet,
     walk: &mut Walk,
     quick: &Quick,
-    addresses: &[u8; 12],
     (outer, start): (&Outer, usize),
     settings: &Settings,
 ) -> Option<i32> {
-    let entry = flow::find(walk, 0, addresses, &outer.source)?;
+    let entry = flow::find(walk, 0, packet.at(start).ok()?, &outer.source)?;
     let flow = &walk.flow;
     if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
         return None;

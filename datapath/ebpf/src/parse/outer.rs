@@ -4,6 +4,7 @@ use datapath_common::checksum::folded;
 use datapath_common::{Address, Reason, Settings};
 
 use super::ip::{MORE_FRAGMENTS4, OFFSET4};
+use super::quick::PLAIN4;
 use crate::base::address::{self, mapped};
 use crate::base::headers::{ETHERNET, Ipv4, Ipv6, Udp, ether, protocol};
 use crate::base::packet::Packet;
@@ -37,21 +38,66 @@ pub fn ours(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
     if packet.tagged() {
         return None;
     }
-    let mut outer = match packet.protocol() {
+    let outer = match packet.protocol() {
         ether::IPV4 => ipv4(packet, settings)?,
         ether::IPV6 => ipv6(packet, settings)?,
         _ => return None,
     };
-    packet.linear(outer.udp + size_of::<Udp>()).ok()?;
-    let port = u32::from(u16::from_be(packet.at::<Udp>(outer.udp).ok()?.destination));
-    outer.geneve = port == settings.geneve_port && port != settings.port && port != 0;
-    (outer.geneve || port == settings.port).then_some(outer)
+    with_port(packet, outer, settings)
+}
+
+/// As [`ours`], but only for a sound header that is no fragment.
+#[inline(always)]
+pub fn plain<const V4: bool>(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
+    if packet.tagged() {
+        return None;
+    }
+    let outer = if V4 {
+        plain_ipv4(packet, settings)
+    } else {
+        ipv6(packet, settings)
+    };
+    with_port(packet, outer.filter(|outer| outer.sound)?, settings)
+}
+
+#[inline(always)]
+fn with_port(packet: &mut Packet, outer: Outer, settings: &Settings) -> Option<Outer> {
+    let port = u32::from(u16::from_be(packet.pull::<Udp>(outer.udp)?.destination));
+    if port == settings.port {
+        return Some(outer);
+    }
+    (port == settings.geneve_port && port != 0).then_some(Outer { geneve: true, ..outer })
+}
+
+#[inline(always)]
+fn plain_ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
+    let header = packet.pull::<Ipv4>(ETHERNET)?;
+    let own = address::aligned(&settings.ipv4);
+    if header.protocol != protocol::UDP
+        || header.version_length != PLAIN4
+        || header.fragment & (MORE_FRAGMENTS4 | OFFSET4) != 0
+        || header.destination != own[3]
+        || own[2] == 0
+        || header.ttl == 0
+        || folded(words(header)) != 0
+    {
+        return None;
+    }
+    Some(Outer {
+        source: mapped(header.source),
+        v4: true,
+        fragment: false,
+        ecn: header.traffic_class & 0b11,
+        udp: ETHERNET + size_of::<Ipv4>(),
+        room: usize::from(u16::from_be(header.total_length)).saturating_sub(size_of::<Ipv4>()),
+        sound: true,
+        geneve: false,
+    })
 }
 
 #[inline(always)]
 fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
-    packet.linear(ETHERNET + size_of::<Ipv4>()).ok()?;
-    let header = packet.at::<Ipv4>(ETHERNET).ok()?;
+    let header = packet.pull::<Ipv4>(ETHERNET)?;
     let length = usize::from(header.version_length & 0xf) * 4;
     if header.protocol != protocol::UDP
         || header.fragment & OFFSET4 != 0
@@ -78,8 +124,7 @@ fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
 
 #[inline(always)]
 fn ipv6(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
-    packet.linear(ETHERNET + size_of::<Ipv6>()).ok()?;
-    let header = packet.at::<Ipv6>(ETHERNET).ok()?;
+    let header = packet.pull::<Ipv6>(ETHERNET)?;
     let version_class = u32::from_be(header.version_class_flow);
     if header.next_header != protocol::UDP
         || version_class >> 28 != 6

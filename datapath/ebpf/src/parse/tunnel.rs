@@ -5,7 +5,7 @@ use datapath_common::{KERNEL_STRICT, Reason, Settings};
 
 use super::outer::Outer;
 use crate::base::audit;
-use crate::base::headers::{GENEVE_ETHERNET, Geneve, GeneveOption, Udp, VNI_VALID, Vxlan};
+use crate::base::headers::{GENEVE_ETHERNET, Geneve, GeneveOption, Udp, UdpTunnel, VNI_VALID, Vxlan};
 use crate::base::packet::Packet;
 
 /// Least of a tunnel packet from its UDP header on.
@@ -73,13 +73,12 @@ fn reserved(header: &Vxlan) -> bool {
 /// As [`parse`], for the fast path, of a header without anything special.
 #[inline(always)]
 pub fn plain(packet: &mut Packet, outer: &Outer) -> Option<(u32, usize)> {
-    packet.linear(outer.udp + LEAST).ok()?;
-    let length = usize::from(u16::from_be(packet.at::<Udp>(outer.udp).ok()?.length));
-    let header = packet.at::<Vxlan>(outer.udp + size_of::<Udp>()).ok()?;
+    let both = packet.pull::<UdpTunnel>(outer.udp)?;
+    let (length, header) = (usize::from(u16::from_be(both.udp.length)), both.header);
     let known = if outer.geneve {
         header.flags == GENEVE_ETHERNET
     } else {
-        !reserved(header)
+        !reserved(&header)
     };
     let vni = u32::from_be(header.vni) >> 8;
     let right = known && length >= LEAST && agrees(packet, outer, length) && whole(packet, outer);

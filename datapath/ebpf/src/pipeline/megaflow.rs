@@ -15,7 +15,7 @@ use datapath_common::{
 
 use super::{chain, vtep};
 use crate::base::fields::{Inner, Load, NO_STATE, Owner};
-use crate::base::headers::{ETHERNET, MacWords, protocol};
+use crate::base::headers::{ETHERNET, MacPair, MacWords, mac_pair, protocol};
 use crate::base::maps::{MEGAFLOWS, SETTINGS};
 use crate::base::nat::reverse_into;
 use crate::base::packet::Packet;
@@ -93,12 +93,13 @@ pub fn remember(walk: &mut Walk) {
 /// Continues in this stage. The caller has set `Walk::key` and `Walk::ifindex`, and for a tunnel `Walk::arrival` and
 /// `Flow::outer`.
 #[inline(always)]
-pub fn enter(packet: &mut Packet, walk: &mut Walk, quick: &Quick, frame: &[u8; 12]) {
-    walk.flow.frame = *frame;
+pub fn enter(packet: &Packet, walk: &mut Walk, quick: &Quick, frame: &MacPair) {
+    // SAFETY: same size, and any words are valid bytes.
+    copy(&mut walk.flow.frame, unsafe { &*core::ptr::from_ref(frame).cast() });
     walk.ip.flags = if quick.v4 { IP_V4 } else { 0 };
     (walk.ip.ecn, walk.ip.ttl, walk.ip.tcp) = (quick.ecn.into(), quick.ttl.into(), quick.flags);
     walk.pending.load.longest = quick.longest;
-    tail_call::call(&TcContext::new(packet.skb()), SLOT_MEGAFLOW);
+    tail_call::call(&TcContext::new(Packet::again(packet).skb()), SLOT_MEGAFLOW);
 }
 
 /// Called through [`enter`].
@@ -125,7 +126,7 @@ fn find(walk: &mut Walk) -> Option<()> {
     let (ports, ifindex) = (walk.key.ports, walk.ifindex);
     walk.key.ports &= server_port_mask(walk)?;
     let entry = MEGAFLOWS.get_ptr(&walk.key)?;
-    let frame = walk.flow.frame;
+    let frame = mac_pair(&walk.flow.frame);
     let outer = match ifindex {
         0 => address::address(address::aligned(&walk.flow.outer)),
         _ => [0; 16],

@@ -1,6 +1,7 @@
 //! Runs one leg of a chain on the frame as its endpoint sends or receives it.
 
 use core::mem::offset_of;
+use core::ptr;
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_INGRESS};
 use aya_ebpf::helpers::generated::bpf_clone_redirect;
@@ -10,12 +11,13 @@ use datapath_common::abi::{BLOCKED_NAME, Context, DONE, DROP, Edit, MIRROR, NEXT
 use datapath_common::observe::{BlockedName, OUTCOME_APPLIANCE, OUTCOME_DELIVER};
 use datapath_common::punt::KIND_DNS;
 use datapath_common::step::{
-    LEG_PENDING, MARK_MIRROR, MARK_RESUME, STEP_APPLIANCE, STEP_OPEN, STEP_STATEFUL, STEPS_MAX, Step, StepCounts,
+    LEG_LIST_SHIFT, LEG_PENDING, MARK_MIRROR, MARK_RESUME, STEP_APPLIANCE, STEP_OPEN, STEP_STATEFUL, STEPS_MAX, Step,
+    StepCounts,
 };
 use datapath_common::{LIMIT_NAMES, Reason, SLOT_EMIT, SLOT_FLOOD};
 
 use crate::base::leg::{DELIVER, EMIT, FLOOD, STEP};
-use crate::base::maps::{BLOCKED_NAMES, SETTINGS, STEP_COUNTS, STEP_PROGRAMS};
+use crate::base::maps::{BLOCKED_NAMES, SETTINGS, STEP_COUNTS, STEP_LISTS, STEP_PROGRAMS};
 use crate::base::packet::Packet;
 use crate::base::tail_call;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
@@ -117,12 +119,22 @@ fn record_blocked_name(walk: &mut Walk, context: &Context) {
 /// Runs the pending steps until one has another outcome than `NEXT`.
 #[inline(always)]
 fn run(packet: &mut Packet, walk: &mut Walk, context: &mut Context) -> u32 {
-    for _ in 0..STEPS_MAX {
-        if walk.leg.word & LEG_PENDING == 0 {
-            break;
+    let Some(list) = STEP_LISTS.get(walk.leg.word >> LEG_LIST_SHIFT) else {
+        return FAILED;
+    };
+    for index in 0..STEPS_MAX {
+        let (word, position) = (walk.leg.word, legs::position(walk.leg.word, index));
+        if word >> position & 1 == 0 {
+            if word & LEG_PENDING == 0 {
+                break;
+            }
+            continue;
         }
-        let step = legs::next(&mut walk.leg).filter(|step| step.domain == walk.owner.domain);
-        let (Some(step), Some(counts)) = (step, STEP_COUNTS.get_ptr_mut(walk.leg.slot)) else {
+        walk.leg.word = word ^ 1 << position;
+        let slot = list[position as usize];
+        walk.leg.slot = slot;
+        let step = legs::step(slot).filter(|step| step.domain == walk.owner.domain);
+        let (Some(step), Some(counts)) = (step, STEP_COUNTS.get_ptr_mut(slot)) else {
             return FAILED;
         };
         // SAFETY: this CPU's value.
@@ -174,7 +186,8 @@ fn function(
     }
     copy_long(&mut context.headers, &walk.leg.headers);
     (context.set_dscp, context.edit_count, context.reply_length) = (0, 0, 0);
-    context.edits[0].offset = 0;
+    // SAFETY: a reference is valid. It is volatile, or the compiler merges these stores into a call of `memset`.
+    unsafe { ptr::write_volatile(&raw mut context.edits[0].offset, 0) };
     walk.leg.started = budget::start(counts);
     let verdict = invoke(packet.skb(), walk.leg.slot, context);
     if walk.leg.started != 0 {
