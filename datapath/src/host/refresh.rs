@@ -210,11 +210,10 @@ impl Datapath {
             local: self.local,
             pins: &self.stubs.pins,
             state: &self.state,
-            netlink: &self.netlink,
             links: &self.links,
             devices: &self.underlay.devices,
         };
-        self.monitors.poll(&host).await;
+        self.monitors.poll(&host);
         self.verify_if_due();
     }
 

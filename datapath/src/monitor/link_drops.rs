@@ -6,7 +6,7 @@ use datapath_common::{Count, DropKey, Reason};
 use tracing::warn;
 
 use super::poll::HostState;
-use crate::sys::netlink::Statistics;
+use crate::sys::link_counters::{self, Statistics};
 
 /// The time between two readings grows by one tick for every this many interfaces.
 const LINKS_PER_TICK: usize = 1000;
@@ -63,7 +63,7 @@ impl LinkDrops {
 
 impl LinkDrops {
     /// Call it on every tick. It reads all interfaces at once, and less often if there are many.
-    pub(crate) async fn poll(&mut self, host: &HostState<'_>) {
+    pub(crate) fn poll(&mut self, host: &HostState<'_>) {
         self.ticks_left = self.ticks_left.saturating_sub(1);
         if self.ticks_left > 0 {
             return;
@@ -77,8 +77,11 @@ impl LinkDrops {
         if owners.is_empty() {
             return;
         }
-        match host.netlink.statistics().await {
-            Ok(statistics) => self.record(&owners, &statistics),
+        match link_counters::read() {
+            Ok(by_name) => {
+                let of = |ifindex: &u32| Some((*ifindex, *by_name.get(&host.links.get(ifindex)?.name)?));
+                self.record(&owners, &owners.keys().filter_map(of).collect());
+            }
             Err(error) => warn!(error = error.with_causes(), "cannot read the interfaces' counters"),
         }
     }

@@ -12,7 +12,7 @@ use super::selftest::SelfTests;
 use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::state::MapState;
 use crate::lower::LocalVtep;
-use crate::sys::netlink::{Link, Netlink};
+use crate::sys::netlink::Link;
 use crate::underlay::device::Devices;
 
 /// The state of each monitor.
@@ -31,15 +31,14 @@ pub(crate) struct HostState<'a> {
     pub(crate) local: LocalVtep,
     pub(crate) pins: &'a Pins,
     pub(crate) state: &'a MapState,
-    pub(crate) netlink: &'a Netlink,
     pub(crate) links: &'a BTreeMap<u32, Link>,
     pub(crate) devices: &'a Devices,
 }
 
 impl Monitors {
     /// Advances every monitor by one tick. It is called once per second.
-    pub(crate) async fn poll(&mut self, host: &HostState<'_>) {
-        self.link_drops.poll(host).await;
+    pub(crate) fn poll(&mut self, host: &HostState<'_>) {
+        self.link_drops.poll(host);
         if let Err(error) = self.self_tests.poll(host) {
             warn!(error = error.with_causes(), "cannot test the tunnel devices");
         }

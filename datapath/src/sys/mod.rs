@@ -7,6 +7,7 @@ pub(crate) mod events;
 pub(crate) mod file;
 pub(crate) mod grace;
 pub(crate) mod host_routes;
+pub(crate) mod link_counters;
 pub(crate) mod links;
 pub(crate) mod map_handle;
 pub(crate) mod netlink;

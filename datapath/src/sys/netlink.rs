@@ -124,13 +124,6 @@ pub(crate) struct Neighbour {
 /// Neighbours by interface and address.
 pub(crate) type Neighbours = BTreeMap<(u32, IpAddr), Neighbour>;
 
-/// The packets that the kernel has dropped on an interface since it was created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Statistics {
-    pub(crate) rx_dropped: u64,
-    pub(crate) tx_dropped: u64,
-}
-
 impl Netlink {
     /// Connects in the network namespace of this thread. Needs a tokio runtime.
     pub(crate) fn connect() -> Result<Self, Error> {
@@ -160,16 +153,6 @@ impl Netlink {
                 RouteNetlinkMessage::NewLink(link) => Some((link.header.index, parse_link(link))),
                 _ => None,
             })
-            .collect())
-    }
-
-    /// The drop counters of every interface, by index.
-    pub(crate) async fn statistics(&self) -> Result<BTreeMap<u32, Statistics>, Error> {
-        let links = self.handle.link().get().execute().try_collect::<Vec<_>>().await;
-        let links = links.map_err(Error::netlink("read the interfaces' counters"))?;
-        Ok(links
-            .iter()
-            .filter_map(|message| Some((message.header.index, parse_statistics(message)?)))
             .collect())
     }
 
@@ -365,16 +348,6 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
         _ => false,
     };
     link
-}
-
-fn parse_statistics(message: &LinkMessage) -> Option<Statistics> {
-    message.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::Stats64(counts) => Some(Statistics {
-            rx_dropped: counts.rx_dropped + counts.rx_errors,
-            tx_dropped: counts.tx_dropped + counts.tx_errors,
-        }),
-        _ => None,
-    })
 }
 
 fn kind(info: &LinkInfo) -> Option<Kind> {

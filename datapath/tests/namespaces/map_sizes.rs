@@ -1,6 +1,9 @@
 //! The large maps start small and grow with use.
 
-use std::fs;
+use std::net::UdpSocket;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+use std::{fs, io};
 
 use aya::maps::{MapData, MapType};
 use overlay::forwarding::{Action, Direction, Protocol};
@@ -61,7 +64,7 @@ fn maps_start_small_and_grow_under_traffic() {
     assert!(before[0] < 3000 && size(&a, "RULES") >= 3000);
     assert!(size(&a, "AUDITS") > before[1]);
 
-    let socket = web.thread(async || std::net::UdpSocket::bind("0.0.0.0:0"));
+    let socket = web.thread(async || UdpSocket::bind("0.0.0.0:0"));
     let socket = socket.join().expect("the thread").expect("a socket");
     eventually("the flow cache grows", || {
         for port in 1..=before[2].min(8000) as u16 {
@@ -76,4 +79,49 @@ fn maps_start_small_and_grow_under_traffic() {
     a.open();
     assert_eq!((a.program(&red).operations, size(&a, "RULES")), (0, grown));
     assert!(web.pings("10.0.0.2", 56));
+}
+
+#[test]
+fn no_packet_is_lost_while_a_table_grows() {
+    if !privileged("no_packet_is_lost_while_a_table_grows") {
+        return;
+    }
+    let (mut a, b) = two_hosts(true, false);
+    let (web, db) = (Namespace::new("web"), Namespace::new("db"));
+    let workloads = [
+        &Workload::in_namespace("web", 1, &a, &web),
+        &Workload::in_namespace("db", 2, &a, &db),
+    ];
+    let mut red = domain("red", 100, &workloads, &a, &[&b]);
+    let deny = rule("policy", Direction::Ingress, Protocol::Icmp(None, None), Action::Deny);
+    a.program(&red);
+    eventually("web reaches db", || web.pings("10.0.0.2", 56));
+    let server = db.thread(async || UdpSocket::bind("0.0.0.0:99"));
+    let server = server.join().expect("the thread").expect("a socket");
+    server
+        .set_read_timeout(Some(Duration::from_secs(5)))
+        .expect("a timeout");
+
+    let (stop, stopped) = mpsc::channel::<()>();
+    let client = web.thread(async move || {
+        let mut delivered = 0;
+        // The megaflow cache ignores these ports, and each change invalidates the flow cache.
+        for port in (100..1024).cycle() {
+            if stopped.recv_timeout(Duration::from_millis(1)) != Err(RecvTimeoutError::Timeout) {
+                break;
+            }
+            UdpSocket::bind(("0.0.0.0", port))?.send_to(b"x", "10.0.0.2:99")?;
+            delivered += server.recv(&mut [0])?;
+        }
+        io::Result::Ok(delivered)
+    });
+    let sizes = [100, 1000, 10_000].map(|count| {
+        red.rules = vec![deny.clone(); count];
+        a.program(&red);
+        size(&a, "RULES")
+    });
+    drop(stop);
+    let delivered = client.join().expect("the thread");
+    assert!(matches!(delivered, Ok(1..)), "{delivered:?}: {:?}", a.drops());
+    assert!(sizes[0] < sizes[1] && sizes[1] < sizes[2], "{sizes:?}");
 }
