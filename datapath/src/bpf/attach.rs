@@ -13,6 +13,7 @@ use tracing::warn;
 use super::bpffs::{Pins, entries, parse_hook};
 use super::{clsact, tcx};
 use crate::error::Error;
+use crate::sys::bpf_syscall::tcx_interface;
 use crate::sys::netlink::{Link, Netlink};
 
 /// An attachment point in the packet path. "From" is the interface's ingress, and "to" its egress.
@@ -164,6 +165,12 @@ impl Stubs {
             let Some(link) = links.get(&ifindex) else {
                 continue;
             };
+            // This runs every second for every hook, and the full check takes several times more system calls.
+            if self.mechanism == Mechanism::Tcx
+                && tcx_interface(&self.pins.hook(ifindex, hook, self.mechanism)).is_ok_and(|it| it == ifindex)
+            {
+                continue;
+            }
             if hook == Hook::FromEndpoint
                 && self.mechanism == Mechanism::Clsact
                 && let Err(error) = self.claim_ingress(netlink, link).await

@@ -86,7 +86,7 @@ fn no_packet_is_lost_while_a_table_grows() {
     if !privileged("no_packet_is_lost_while_a_table_grows") {
         return;
     }
-    let (mut a, b) = two_hosts(true, false);
+    let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
