@@ -25,7 +25,7 @@ make_fabric() {
 }
 
 # node HOST COMMAND…
-node() { MIMALLOC_PURGE_DELAY=0 in_namespace "$1" fabric-node "${@:2}" --config "/run/$1/config.toml" &>>"/run/$1/node.log"; }
+node() { in_namespace "$1" fabric-node "${@:2}" --config "/run/$1/config.toml" &>>"/run/$1/node.log"; }
 
 # ctl HOST COMMAND…
 ctl() { fabricctl --api "unix:/run/$1/api.sock" "${@:2}"; }
