@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use aya::maps::{MapData, MapType};
 use overlay::forwarding::{Action, Direction, Protocol};
+use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, two_hosts};
 use crate::namespace::{Namespace, eventually, privileged};
@@ -93,7 +94,14 @@ fn no_packet_is_lost_while_a_table_grows() {
         &Workload::in_namespace("db", 2, &a, &db),
     ];
     let mut red = domain("red", 100, &workloads, &a, &[&b]);
-    let deny = rule("policy", Direction::Ingress, Protocol::Icmp(None, None), Action::Deny);
+    let allow = |direction, protocol| rule("policy", direction, protocol, Action::Allow);
+    let ping = allow(Direction::Ingress, Protocol::Icmp(None, None));
+    red.default_policy = DefaultPolicy::Deny;
+    red.rules = vec![
+        allow(Direction::Egress, Protocol::Any),
+        allow(Direction::Ingress, Protocol::Udp(99..=99)),
+        ping.clone(),
+    ];
     a.program(&red);
     eventually("web reaches db", || web.pings("10.0.0.2", 56));
     let server = db.thread(async || UdpSocket::bind("0.0.0.0:99"));
@@ -116,7 +124,7 @@ fn no_packet_is_lost_while_a_table_grows() {
         io::Result::Ok(delivered)
     });
     let sizes = [100, 1000, 10_000].map(|count| {
-        red.rules = vec![deny.clone(); count];
+        red.rules.resize(count, ping.clone());
         a.program(&red);
         size(&a, "RULES")
     });
