@@ -200,7 +200,8 @@ impl Packet {
         Ok(unsafe { &*(start as *const H) })
     }
 
-    /// [`Self::linear`] and [`Self::at`], with one bounds check if the header is linear already.
+    /// [`Self::linear`] and [`Self::at`], with one bounds check if the header is linear already. It is for the fast path: in
+    /// longer programs the compiler then omits later checks, which the verifier of Linux 6.1 needs.
     #[inline(always)]
     pub fn pull<H: Header>(&mut self, offset: usize) -> Option<&H> {
         let header = match self.at::<H>(offset) {

@@ -38,12 +38,15 @@ pub fn ours(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
     if packet.tagged() {
         return None;
     }
-    let outer = match packet.protocol() {
+    let mut outer = match packet.protocol() {
         ether::IPV4 => ipv4(packet, settings)?,
         ether::IPV6 => ipv6(packet, settings)?,
         _ => return None,
     };
-    with_port(packet, outer, settings)
+    packet.linear(outer.udp + size_of::<Udp>()).ok()?;
+    let port = u32::from(u16::from_be(packet.at::<Udp>(outer.udp).ok()?.destination));
+    outer.geneve = port == settings.geneve_port && port != settings.port && port != 0;
+    (outer.geneve || port == settings.port).then_some(outer)
 }
 
 /// As [`ours`], but only for a sound header that is no fragment.
@@ -57,11 +60,7 @@ pub fn plain<const V4: bool>(packet: &mut Packet, settings: &Settings) -> Option
     } else {
         ipv6(packet, settings)
     };
-    with_port(packet, outer.filter(|outer| outer.sound)?, settings)
-}
-
-#[inline(always)]
-fn with_port(packet: &mut Packet, outer: Outer, settings: &Settings) -> Option<Outer> {
+    let outer = outer.filter(|outer| outer.sound)?;
     let port = u32::from(u16::from_be(packet.pull::<Udp>(outer.udp)?.destination));
     if port == settings.port {
         return Some(outer);
@@ -97,7 +96,8 @@ fn plain_ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
 
 #[inline(always)]
 fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
-    let header = packet.pull::<Ipv4>(ETHERNET)?;
+    packet.linear(ETHERNET + size_of::<Ipv4>()).ok()?;
+    let header = packet.at::<Ipv4>(ETHERNET).ok()?;
     let length = usize::from(header.version_length & 0xf) * 4;
     if header.protocol != protocol::UDP
         || header.fragment & OFFSET4 != 0
@@ -124,7 +124,8 @@ fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
 
 #[inline(always)]
 fn ipv6(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
-    let header = packet.pull::<Ipv6>(ETHERNET)?;
+    packet.linear(ETHERNET + size_of::<Ipv6>()).ok()?;
+    let header = packet.at::<Ipv6>(ETHERNET).ok()?;
     let version_class = u32::from_be(header.version_class_flow);
     if header.next_header != protocol::UDP
         || version_class >> 28 != 6

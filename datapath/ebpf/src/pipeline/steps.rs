@@ -124,10 +124,11 @@ fn run(packet: &mut Packet, walk: &mut Walk, context: &mut Context) -> u32 {
     };
     for index in 0..STEPS_MAX {
         let (word, position) = (walk.leg.word, legs::position(walk.leg.word, index));
+        // Checked first, the loop ends in a jump. Linux 6.1 rejects a loop whose back edge falls through.
+        if word & LEG_PENDING == 0 {
+            break;
+        }
         if word >> position & 1 == 0 {
-            if word & LEG_PENDING == 0 {
-                break;
-            }
             continue;
         }
         walk.leg.word = word ^ 1 << position;
