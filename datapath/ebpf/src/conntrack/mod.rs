@@ -3,7 +3,6 @@
 pub(crate) mod connection;
 pub(crate) mod events;
 pub(crate) mod expectation;
-#[expect(clippy::missing_transmute_annotations, reason = "the file predates the check")]
 pub(crate) mod flow;
 pub(crate) mod fragment;
 pub(crate) mod limit;
