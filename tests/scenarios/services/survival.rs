@@ -1,13 +1,19 @@
 //! Translated connections survive a killed daemon, an upgrade and their guest's migration.
 
+use std::thread;
+use std::time::Duration;
+
 use anyhow::{Context as _, Result};
-use fabric_tests::fault::simulate_other_build;
+use fabric_tests::fault::{Stopped, simulate_other_build};
 use fabric_tests::scenario::{Step, step, tiered};
 use fabric_tests::tenant::object;
 
 use super::connections::Connections;
 use super::site::{SERVICE, Site};
 use super::world::{World, items};
+
+/// How long a busy source host takes to answer during a migration.
+const SOURCE_STALL: Duration = Duration::from_millis(1500);
 
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![step("translated_connections_survive_migrations_and_restarts", survive)]
@@ -19,13 +25,16 @@ fn survive(world: &World) -> Result<()> {
     for vm in &sites[0].vms {
         connections.survive(|| vm.relocate("fab2", "fab3")).context("move")?;
     }
-    for vm in &sites[1].vms {
+    for (vm, stall) in sites[1].vms.iter().zip([Duration::ZERO, SOURCE_STALL]) {
         vm.add_tap("fab3")?;
         vm.endpoint("fab3", "attach --standby")?;
         let cut_over = || {
             vm.unplug("fab2")?;
             vm.plug("fab3")?;
-            vm.send(&[vm.rarp()])
+            let _stalled = Stopped::daemon(&world.lab, "fab2")?;
+            vm.send(&[vm.rarp()])?;
+            thread::sleep(stall);
+            Ok(())
         };
         connections.survive(cut_over).context("standby migration")?;
     }
