@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use ipnet::IpNet;
 use membership::id::{Label, NodeId, Scope};
+use membership::service::Liveness;
 use overlay::fact::Attachment;
 use overlay::forwarding::TrackedConnection;
 use overlay::view::{EndpointView, View};
@@ -13,12 +14,12 @@ use super::attach::Cause;
 use super::local::LocalEndpoints;
 use crate::rpc::{CONNECTIONS_PAGE, Client, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
 
-/// Timeout for fetching the first page of conntrack entries. It is short because a migrating VM has no network
+/// Timeout for the first request to a host that may be down. It is short because a migrating VM has no network
 /// meanwhile.
 const CALL_MAX: Duration = Duration::from_secs(1);
-/// Timeout for further requests once the endpoint's previous host has answered. It is longer than [`CALL_MAX`] because
-/// no other host has the endpoint's NAT and chain state.
-const ANSWERED_CALL_MAX: Duration = Duration::from_secs(5);
+/// Timeout for requests to the endpoint's previous host if it is live, and to any host that has answered. It is longer
+/// than [`CALL_MAX`] because no other host has the endpoint's NAT and chain state.
+const LIVE_CALL_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of pages of entries to fetch from a host. It bounds how long a migrating VM has no network.
 const PAGES_MAX: usize = 32;
 
@@ -47,7 +48,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         .filter(|host| *host != here);
     let prefixes = prefixes(seen);
     let from_source = match source {
-        Some(host) => fetch(local, host, domain, &prefixes).await,
+        Some(host) => fetch(local, host, domain, &prefixes, source_timeout(local, host)).await,
         None if cause == Cause::Cutover => None,
         None => return false,
     };
@@ -62,7 +63,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
                 .hosts(domain)
                 .into_iter()
                 .filter(|host| *host != here && Some(*host) != source);
-            join_all(peers.map(|host| fetch(local, host, domain, &prefixes)))
+            join_all(peers.map(|host| fetch(local, host, domain, &prefixes, CALL_MAX)))
                 .await
                 .into_iter()
                 .flatten()
@@ -86,7 +87,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
     if let Some((host, (_, blocks))) = translator.zip(view.edge.blocks.get(name))
-        && let Ok(closed) = Client::new(&local.context, host, ANSWERED_CALL_MAX)
+        && let Ok(closed) = Client::new(&local.context, host, LIVE_CALL_MAX)
             .closed_connections(blocks.0.clone())
             .await
         && let Err(error) = local
@@ -105,6 +106,14 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     true
 }
 
+fn source_timeout(local: &LocalEndpoints, host: NodeId) -> Duration {
+    let mut members = local.membership.members().into_iter();
+    match members.any(|member| member.id == host && member.liveness == Liveness::Live) {
+        true => LIVE_CALL_MAX,
+        false => CALL_MAX,
+    }
+}
+
 /// The prefixes that select the endpoint's connections: all source addresses that it may use.
 fn prefixes(seen: &EndpointView) -> Vec<IpNet> {
     if !seen.spec.port_security {
@@ -121,10 +130,11 @@ async fn fetch(
     host: NodeId,
     domain: &Label,
     prefixes: &[IpNet],
+    first_timeout: Duration,
 ) -> Option<Vec<TrackedConnection>> {
     let mut all = Vec::new();
     for _ in 0..PAGES_MAX {
-        let timeout = if all.is_empty() { CALL_MAX } else { ANSWERED_CALL_MAX };
+        let timeout = if all.is_empty() { first_timeout } else { LIVE_CALL_MAX };
         let client = Client::new(&local.context, host, timeout);
         let page = client
             .connections(domain.clone(), prefixes.to_vec(), all.last().copied())
@@ -142,7 +152,7 @@ async fn fetch(
 
 /// Imports the endpoint's NAT entries, which only its previous host has.
 async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &EndpointView) -> Result<(), String> {
-    let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
+    let (client, mut after) = (Client::new(&local.context, host, LIVE_CALL_MAX), None);
     for _ in 0..PAGES_MAX {
         let domain = domain.clone();
         let page = client.translations(domain.clone(), prefixes(seen), after).await;
@@ -162,7 +172,7 @@ async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen
 
 /// Imports, from the endpoint's previous host, the per-connection state of the Chains that its traffic passes through.
 async fn step_flows(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &EndpointView) -> Result<(), String> {
-    let (client, mut after) = (Client::new(&local.context, host, ANSWERED_CALL_MAX), None);
+    let (client, mut after) = (Client::new(&local.context, host, LIVE_CALL_MAX), None);
     loop {
         let domain = domain.clone();
         let page = client.step_flows(domain.clone(), prefixes(seen), after).await;
