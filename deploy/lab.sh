@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain fault vm; do
+for part in say toolchain state net daemon demo outside chain encryption fault vm; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -14,7 +14,8 @@ usage() {
 usage: lab.sh [--id LAB] COMMAND
   up [--hosts 3] [--underlay ipv4|ipv6|routed|cable] [--cluster-version N] [--empty]
                                           install what is missing, build, make 2 to 50 hosts fab1…, show the demo;
-                                          without options, also a gateway, a load balancer and a chain; --empty: no demo
+                                          without options, also a gateway, a load balancer, a chain and an encrypted domain;
+                                          --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
@@ -107,7 +108,10 @@ lab_up() {
     fi
     apply_demo
     attach_demo
-    ((options > 0)) || make_outside
+    if ((options == 0)); then
+        make_outside
+        make_encrypted
+    fi
     write_list
     show_demo || die "the demo did not hold; see the lines marked FAILED"
     trap - EXIT
@@ -142,6 +146,7 @@ lab_down() {
         remove_namespace "$name"
     done < <(cat "$(state)/namespaces" 2>/dev/null)
     while read -r host; do
+        remove_encryption "$host"
         unmount_bpffs "$host"
     done < <(hosts)
     ! mountpoint -q "$(state)" || umount --lazy "$(state)"

@@ -35,11 +35,11 @@ USAGE
 # Compilers, the eBPF side's standard library, what the linkers link, what etcd's messages are generated with.
 readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
-readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light)
-readonly -a TESTS=(tcpdump tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
+readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light tcpdump wireguard-go)
+readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation prometheus)
-readonly -a BENCH=(faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
+readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)

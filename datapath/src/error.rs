@@ -91,6 +91,14 @@ pub enum Error {
     /// No interface has the local tunnel address.
     #[error("no interface carries {0}: add the address to an interface or change the node's tunnel address")]
     Address(IpAddr),
+    /// The encrypted tunnels cannot be set up.
+    #[error("{problem}")]
+    Encryption {
+        /// What is wrong, with a remedy.
+        problem: String,
+        /// The cause.
+        source: Option<io::Error>,
+    },
     /// A worker thread in another network namespace ended without a result.
     #[error("a thread for work in the network namespace {0} ended early")]
     Thread(PathBuf),
@@ -127,6 +135,13 @@ impl Error {
     pub(crate) fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { action, path, source }
+    }
+
+    pub(crate) fn encryption(problem: impl Into<String>) -> Self {
+        Self::Encryption {
+            problem: problem.into(),
+            source: None,
+        }
     }
 
     pub(crate) fn netlink(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Self {

@@ -34,6 +34,7 @@ start_daemon() {
     local host=$1 dir
     dir=$(state)/$host
     mount_bpffs "$host"
+    configure_encryption "$host"
     setsid nsenter --net="/run/netns/$(namespace "$host")" "$(binaries "$host")/fabric-node" run \
         --config "$dir/config.toml" </dev/null >>"$dir/log" 2>&1 9>&- &
     process "$!" >"$dir/pid" || true

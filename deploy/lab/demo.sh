@@ -128,6 +128,7 @@ show_demo() {
     echo "fabricctl status on fab2:"
     fabricctl fab2 status | sed 's/^/  /' || failed=yes
     ! exists outside || show_chain
+    ! exists purple-web-1 || show_encryption
     [[ -z $failed ]]
 }
 

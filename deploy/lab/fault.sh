@@ -170,6 +170,7 @@ host_off() {
     end_daemon "$1" KILL
     ip -n "$(namespace underlay)" link delete "$1" 2>/dev/null || true
     remove_namespace "$(namespace "$1")"
+    remove_encryption "$1"
     unmount_bpffs "$1"
     rm -f "$(state)/$1/api.sock"
     say "$1 is off"

@@ -109,6 +109,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         edge,
         chains,
         connection_quota: _,
+        encryption: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
         let router = s.router.as_ref().map(|router| format!(", router {router}"));

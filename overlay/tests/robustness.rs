@@ -109,6 +109,7 @@ fn model() -> (Model, Ingress, NodeId) {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        encryption: Default::default(),
     };
     let host = Host {
         vtep: Some(vtep(1)),

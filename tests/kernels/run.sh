@@ -15,15 +15,16 @@ set -euo pipefail
 readonly LIMIT_SECONDS=${FABRIC_KERNEL_SECONDS:-2400}
 # In this order: none may need one that follows.
 readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp_tunnel vxlan geneve
-    libcrc32c sctp garp mrp 8021q)
-# The default tests, by part of their names: random packets against the model, and real traffic. Loading the programs under
-# emulation takes most of each test's time.
+    libcrc32c sctp garp mrp 8021q libchacha chacha-x86_64 poly1305-x86_64 libchacha20poly1305 libcurve25519-generic
+    curve25519-x86_64 wireguard)
+# The default tests, by part of their names: random packets against the model, and real traffic in clear and through the
+# WireGuard module. Loading the programs under emulation takes most of each test's time.
 readonly PACKETS=(differential::programs_match nat::programs_translate)
-readonly NAMESPACES=(each_other_over_ipv4)
+readonly NAMESPACES=(rotate_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.
 readonly WIRE=(geneve_device unresolved_next_hop filters_sctp tagged_frames on_one_host non_linear_tap_frames_are_forwarded
     without_underlay_program third_party_programs)
-readonly MORE_NAMESPACES=(kill_and_restart functions_do_not purge_removes wrong_layout stubs_ two_nodes host_side
+readonly MORE_NAMESPACES=(each_other_over_ipv4 rotate_over_ipv6 kill_and_restart functions_do_not purge_removes wrong_layout stubs_ two_nodes host_side
     vm_on_tap functions_are_swapped invalid_functions covers_geneve_device)
 readonly SUCCESS=FABRIC-KERNEL-OK
 

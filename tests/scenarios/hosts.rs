@@ -34,6 +34,7 @@ pub(crate) fn main() -> ExitCode {
         step("unicast_and_broadcast_cross_a_vpn", vpn),
         step("a_host_behind_nat_has_tunnels", nat),
         step("a_renumbered_host_keeps_its_tunnels", renumber),
+        step("encrypted_tunnels_cross_nat_and_follow_renumbering", encrypted),
     ];
     on("hosts", || Lab::pair("hosts", Underlay::Routed), steps)
 }
@@ -215,6 +216,28 @@ fn renumber(lab: &Lab) -> Result<()> {
         "fab1",
         "address flush dev eth0; address add 198.18.1.7/24 dev eth0; route add default via 198.18.1.254",
     )?;
+    forwards(lab)
+}
+
+/// fab2 is behind 1:1 NAT, and then behind NAT that changes its ports and admits only replies.
+fn encrypted(lab: &Lab) -> Result<()> {
+    const MASQUERADE: &str = "flush table ip cloud; table ip home {
+        chain outward { type nat hook postrouting priority 100; ip saddr 172.31.0.2 ip protocol udp snat to 198.18.2.1:40000-40100; }; }";
+    lab.must_apply(
+        "fab1",
+        "{kind: Domain, name: red, spec: {defaultPolicy: allow, encryption: required}}",
+    )?;
+    lab.ctl("fab1", &["encryption", "status", "--wait"])?;
+    forwards(lab)?;
+    ip(
+        lab,
+        "fab1",
+        "address flush dev eth0; address add 198.18.1.8/24 dev eth0; route add default via 198.18.1.254",
+    )?;
+    forwards(lab)?;
+    output(&lab.netns("underlay"), &format!("nft {MASQUERADE}"))?;
+    forwards(lab)?;
+    lab.ctl("fab1", &["encryption", "rotate", "--wait"])?;
     forwards(lab)
 }
 

@@ -45,6 +45,7 @@ const PARALLEL: &[Scenario] = &[
     ("store", store::main),
     ("continuity", services::continuity),
     ("translation", services::translation),
+    ("encryption", services::encryption),
     ("chains", chains::main),
     ("observe", services::observability),
     ("gateways", services::gateways),

@@ -165,6 +165,10 @@ reasons! {
     StaleConnection = 70, "stale_connection";
     /// The domain has as many established connections on this host as its quota permits.
     ConnectionQuota = 71, "connection_quota";
+    /// The packet must be encrypted, but there is no encrypted tunnel to the remote host.
+    NoEncryption = 72, "no_encryption";
+    /// A clear tunnel packet for a domain that requires encryption.
+    NotEncrypted = 73, "not_encrypted";
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use membership::id::NodeId;
 use nix::libc;
 use nix::sched::{CloneFlags, unshare};
 use overlay::object::domain::Encapsulation;
-use rtnetlink::LinkVeth;
+use rtnetlink::{LinkVeth, LinkWireguard};
 
 use crate::bpf::attach::Hook;
 use crate::bpf::features::KernelFeatures;
@@ -34,10 +34,25 @@ pub fn kernel() -> Result<String, Error> {
 
 /// The kernel modules that are unavailable, found by using each in a temporary network namespace.
 pub fn missing_modules() -> io::Result<Vec<&'static str>> {
+    in_temporary_namespace(probe_modules)
+}
+
+/// Whether the kernel has WireGuard. This loads the module.
+pub fn has_wireguard() -> io::Result<bool> {
+    in_temporary_namespace(async || {
+        let netlink = Netlink::connect()?;
+        let device = netlink.handle.link().add(LinkWireguard::new("a").build());
+        Ok(device.execute().await.is_ok())
+    })
+}
+
+fn in_temporary_namespace<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> Result<T, Error> + Send + 'static,
+) -> io::Result<T> {
     let probe = || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(probe_modules()).map_err(io::Error::other)
+        runtime.block_on(work()).map_err(io::Error::other)
     };
     std::thread::spawn(probe)
         .join()
@@ -58,8 +73,11 @@ async fn probe_modules() -> Result<Vec<&'static str>, Error> {
             port,
             external: true,
         };
-        let created = device::create(&netlink, NodeId::of_key(&[0; 32]), name, tunnel).await;
-        missing.extend(created.is_err().then_some(name));
+        let device = netlink
+            .handle
+            .link()
+            .add(device::message(NodeId::of_key(&[0; 32]), name, tunnel));
+        missing.extend(device.execute().await.is_err().then_some(name));
     }
     missing.extend((!KernelFeatures::probe()?.tcx && qdisc_add_clsact("lo").is_err()).then_some("sch_ingress"));
     Ok(missing)
@@ -105,6 +123,11 @@ pub async fn tunnel_device(port: u16) -> Result<Option<(String, Option<NodeId>)>
     let found = links.find(|link| matches!(link.kind, Kind::Tunnel(tunnel) if tunnel.port == port));
     let node = |alias: &str| alias.strip_prefix(ALIAS)?.split_whitespace().next()?.parse().ok();
     Ok(found.map(|link| (link.name, node(&link.alias))))
+}
+
+/// Whether the node has set up encrypted tunnels, which hold their UDP ports.
+pub async fn has_encryption(node: NodeId) -> Result<bool, Error> {
+    Ok(device::has_encrypted(&Netlink::connect()?.links().await?, node))
 }
 
 /// Whether a time service such as NTP keeps the system clock synchronized.

@@ -11,6 +11,7 @@ use rtnetlink::packet_route::tc::TcHandle;
 use crate::bpf::attach::{self, Hook};
 use crate::bpf::bpffs::{Pins, entries, parse_hook};
 use crate::bpf::expedited_rcu::ExpeditedRcu;
+use crate::encryption::namespace;
 use crate::error::Error;
 use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
@@ -30,6 +31,7 @@ pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
     }
     purge_veths(&netlink, node, &mut lines).await?;
     device::purge(&netlink, node, &mut lines).await?;
+    lines.extend(namespace::purge(node)?.map(|path| format!("namespace {}", path.display())));
     let links = netlink.links().await?;
     if pins.node().exists() {
         purge_pins(&netlink, node, &pins, &links, &mut lines).await?;

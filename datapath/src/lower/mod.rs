@@ -26,7 +26,7 @@ use std::net::IpAddr;
 use datapath_common as map;
 use overlay::forwarding::{FdbEntry, Forwarding, Segment};
 use overlay::name::{EndpointName, NetworkName};
-use overlay::object::domain::Encapsulation;
+use overlay::object::domain::{Encapsulation, Encryption};
 
 use self::policy::Extent;
 pub(crate) use tunnels::{LocalVtep, Tunnels, assign_tunnel_ids, keep_tunnels_of};
@@ -123,6 +123,8 @@ fn lower_segment(
     map::Segment {
         domain,
         flags: encapsulation
+            | flag(!wanted.encryption.is_none(), map::SEGMENT_ENCRYPTED)
+            | flag(wanted.encryption == Encryption::Required, map::SEGMENT_ENCRYPTED_ONLY)
             | flag(!wanted.edge.is_empty(), map::SEGMENT_NAT)
             | flag(segment.flood, map::SEGMENT_FLOOD)
             | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)

@@ -96,6 +96,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        encryption: Default::default(),
     }
 }
 

@@ -56,6 +56,20 @@ impl Namespace {
         })
     }
 
+    pub(crate) fn try_clone(&self) -> Result<Self, Error> {
+        Ok(Self {
+            file: self.file.try_clone().map_err(Error::file("open", &self.path))?,
+            path: self.path.clone(),
+        })
+    }
+
+    /// Runs brief `work` on a new thread in the namespace, and waits for it. Sockets that it opens stay there.
+    pub(crate) fn call<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, Error> {
+        let inside = || setns(&self.file, CloneFlags::CLONE_NEWNET).map(|()| work());
+        let done = thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| Error::Thread(self.path.clone()))?;
+        done.map_err(|errno| Error::file("enter the network namespace", &self.path)(errno.into()))
+    }
+
     /// Runs `work` on a new thread in the namespace, with a netlink connection to that namespace.
     pub(crate) async fn run<W, T>(&self, work: W) -> Result<T, Error>
     where

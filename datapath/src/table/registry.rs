@@ -102,6 +102,8 @@ macro_rules! map_table {
                 "AUDITS": abi::MemberKey => abi::Count, Layout;
                 "DROPS": abi::DropKey => abi::Count, Persistent;
                 "PROBES": abi::Address => abi::probe::Probed, Layout;
+                "ENCRYPTED_PROBES": abi::Address => abi::probe::Probed, Layout;
+                "ENCRYPTED_PEERS": abi::Address => abi::Peer, Persistent;
                 "NUMBERS": u32 => EncodedName, Persistent;
                 "LOADS": u32 => u32, Persistent;
                 "READINESS": abi::gateway::ReadinessKey => u32, Persistent;

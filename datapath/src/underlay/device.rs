@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use datapath_common::{KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, SEGMENT_GENEVE};
 use membership::id::NodeId;
 use overlay::object::domain::Encapsulation;
-use rtnetlink::packet_route::link::{InfoGeneve, LinkAttribute};
+use rtnetlink::packet_route::link::{InfoGeneve, LinkAttribute, LinkMessage};
 use rtnetlink::{LinkGeneve, LinkMessageBuilder, LinkVxlan};
 use tracing::{info, warn};
 
 use crate::bpf::attach::{Hook, Stubs};
 use crate::bpf::maps::state::MapState;
+use crate::encryption::namespace::PrivateNetwork;
 use crate::error::Error;
 use crate::lower::LocalVtep;
 use crate::sys::links::{ALIAS, fnv1a, group};
@@ -25,6 +26,8 @@ use crate::sys::tunnel::Tunnel;
 const SOURCE_PORTS: (u16, u16) = (49_152, 65_535);
 /// Ticks between two attempts to create a missing device.
 const RETRY_TICKS: u32 = 10;
+/// The role in the alias of the encrypted tunnels' VXLAN device.
+const ENCRYPTED: &str = "encrypted";
 
 /// The status of a tunnel device, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub(crate) struct Devices {
     states: BTreeMap<&'static str, DeviceState>,
     /// Ticks until the next attempt to create missing devices.
     ticks_left: u32,
+    /// The index of the encrypted tunnels' VXLAN device, once that has been set up.
+    encrypted: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +82,7 @@ impl Devices {
             .values()
             .map(|made| made.ifindex)
             .filter(|index| *index != 0)
+            .chain(self.encrypted)
     }
 }
 
@@ -163,7 +169,7 @@ impl DeviceSetup<'_> {
             port,
             external: true,
         };
-        let ready = self.set_up_device(&name, tunnel).await;
+        let ready = self.set_up_device(&name, tunnel, None).await;
         let shared = ready
             .as_ref()
             .is_err_and(|it| matches!(it.errno(), Some(nix::libc::EADDRINUSE | nix::libc::EEXIST)));
@@ -192,19 +198,47 @@ impl DeviceSetup<'_> {
         }
     }
 
+    /// Creates or repairs the VXLAN device of the encrypted tunnels, and returns its index.
+    pub(crate) async fn set_up_encrypted(&mut self, network: &PrivateNetwork) -> Result<u32, Error> {
+        let tunnel = Tunnel {
+            encapsulation: Encapsulation::Vxlan,
+            port: self.local.port,
+            external: true,
+        };
+        let name = device_name("fabex", self.node);
+        let ifindex = self.set_up_device(&name, tunnel, Some(network)).await?;
+        Ok(*self.devices.encrypted.insert(ifindex))
+    }
+
     /// Creates or reuses a device and returns its index. Like a workload's interface, it is set up only after the stubs
-    /// are attached.
-    async fn set_up_device(&mut self, name: &str, tunnel: Tunnel) -> Result<u32, Error> {
-        let alias = alias(self.node, tunnel.encapsulation);
+    /// are attached. Its socket is in `network`, or else in the host's namespace.
+    async fn set_up_device(
+        &mut self,
+        name: &str,
+        tunnel: Tunnel,
+        network: Option<&PrivateNetwork>,
+    ) -> Result<u32, Error> {
+        let alias = alias(
+            self.node,
+            network.map_or(kind_name(tunnel.encapsulation), |_| ENCRYPTED),
+        );
         // Query the kernel, because the cached links may predate the device.
-        let link = match self.netlink.link_named(name).await? {
-            Some(link) if link.kind == Kind::Tunnel(tunnel) && (link.alias.is_empty() || link.alias == alias) => link,
+        let found = self.netlink.link_named(name).await?;
+        let nsid = match network {
+            Some(network) => Some(self.netlink.nsid(network.namespace.fd().unsigned_abs()).await?),
+            None => None,
+        };
+        let is_wanted = |link: &Link| {
+            link.kind == Kind::Tunnel(tunnel) && nsid.is_none_or(|nsid| nsid.is_some() && nsid == link.peer.1)
+        };
+        let link = match found {
+            Some(link) if is_wanted(&link) && (link.alias.is_empty() || link.alias == alias) => link,
             Some(link) if link.alias == alias && self.upgrading => return Err(Error::InUse(link.name)),
             Some(link) if link.alias == alias => {
                 self.netlink.delete(&link).await?;
-                self.create_device(name, tunnel).await?
+                self.create_device(name, tunnel, network).await?
             }
-            _ => self.create_device(name, tunnel).await?,
+            _ => self.create_device(name, tunnel, network).await?,
         };
         if link.alias != alias {
             self.netlink.set_alias(&link, &alias).await?;
@@ -223,8 +257,19 @@ impl DeviceSetup<'_> {
         Ok(link.ifindex)
     }
 
-    async fn create_device(&self, name: &str, tunnel: Tunnel) -> Result<Link, Error> {
-        create(self.netlink, self.node, name, tunnel).await?;
+    async fn create_device(&self, name: &str, tunnel: Tunnel, network: Option<&PrivateNetwork>) -> Result<Link, Error> {
+        let mut message = message(self.node, name, tunnel);
+        message
+            .attributes
+            .extend(network.map(|it| LinkAttribute::NetNsFd(it.host.fd())));
+        let made = network
+            .map_or(self.netlink, |it| &it.netlink)
+            .handle
+            .link()
+            .add(message);
+        made.execute()
+            .await
+            .map_err(Error::netlink(format!("make the tunnel device {name}")))?;
         let made = self.netlink.link_named(name).await?;
         made.ok_or(Error::Part("tunnel device"))
     }
@@ -232,7 +277,7 @@ impl DeviceSetup<'_> {
     async fn remove_device(&mut self, encapsulation: Encapsulation) -> Result<(), Error> {
         self.devices.states.remove(kind_name(encapsulation));
         let found = self.netlink.link_named(&name(self.node, encapsulation)).await?;
-        match found.filter(|link| link.alias == alias(self.node, encapsulation)) {
+        match found.filter(|link| link.alias == alias(self.node, kind_name(encapsulation))) {
             Some(link) => self.netlink.delete(&link).await,
             None => Ok(()),
         }
@@ -241,7 +286,12 @@ impl DeviceSetup<'_> {
 
 /// Removes a node's devices, and appends a line to `lines` for each.
 pub(crate) async fn purge(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -> Result<(), Error> {
-    let aliases = [Encapsulation::Vxlan, Encapsulation::Geneve].map(|encapsulation| alias(node, encapsulation));
+    let aliases = [
+        kind_name(Encapsulation::Vxlan),
+        kind_name(Encapsulation::Geneve),
+        ENCRYPTED,
+    ]
+    .map(|role| alias(node, role));
     for link in netlink.links().await?.values() {
         if aliases.contains(&link.alias) {
             netlink.delete(link).await?;
@@ -251,10 +301,16 @@ pub(crate) async fn purge(netlink: &Netlink, node: NodeId, lines: &mut Vec<Strin
     Ok(())
 }
 
-/// Creates a device in the down state. It accepts zero UDP checksums over IPv6, because the programs send those.
-pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: Tunnel) -> Result<(), Error> {
+/// Whether the node's encrypted tunnels have a VXLAN device.
+pub(crate) fn has_encrypted(links: &BTreeMap<u32, Link>, node: NodeId) -> bool {
+    let alias = alias(node, ENCRYPTED);
+    links.values().any(|link| link.alias == alias)
+}
+
+/// The request for a device in the down state. It accepts zero UDP checksums over IPv6, because the programs send those.
+pub(crate) fn message(node: NodeId, name: &str, tunnel: Tunnel) -> LinkMessage {
     let group = LinkAttribute::Group(group(node));
-    let message = match tunnel.encapsulation {
+    match tunnel.encapsulation {
         Encapsulation::Vxlan => LinkMessageBuilder::<LinkVxlan>::new(name)
             .collect_metadata(true)
             .port(tunnel.port)
@@ -269,9 +325,7 @@ pub(crate) async fn create(netlink: &Netlink, node: NodeId, name: &str, tunnel: 
             .append_info_data(InfoGeneve::UdpZeroCsum6Rx(true))
             .append_extra_attribute(group)
             .build(),
-    };
-    let made = netlink.handle.link().add(message).execute().await;
-    made.map_err(Error::netlink(format!("make the tunnel device {name}")))
+    }
 }
 
 /// Explains why a device is unavailable, and suggests a remedy.
@@ -297,20 +351,24 @@ fn kind_name(encapsulation: Encapsulation) -> &'static str {
     }
 }
 
-/// The device name: `fabvx` or `fabgn` plus 50 bits of a hash, 15 characters in all (`IFNAMSIZ` minus the terminator).
 fn name(node: NodeId, encapsulation: Encapsulation) -> String {
     let prefix = match encapsulation {
         Encapsulation::Vxlan => "fabvx",
         Encapsulation::Geneve => "fabgn",
     };
+    device_name(prefix, node)
+}
+
+/// A prefix of five characters plus 50 bits of a hash, 15 characters in all (`IFNAMSIZ` minus the terminator).
+pub(crate) fn device_name(prefix: &str, node: NodeId) -> String {
     let hash = fnv1a(node.as_str().as_bytes());
     let digit = |place: u32| char::from_digit((hash >> (5 * place) & 0x1f) as u32, 32).unwrap_or('0');
     prefix.chars().chain((0..10).map(digit)).collect()
 }
 
 /// The device's alias, which identifies the owner to operators and to later runs.
-fn alias(node: NodeId, encapsulation: Encapsulation) -> String {
-    format!("{ALIAS} {node} device {}", kind_name(encapsulation))
+fn alias(node: NodeId, role: &str) -> String {
+    format!("{ALIAS} {node} device {role}")
 }
 
 #[cfg(test)]

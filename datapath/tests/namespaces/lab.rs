@@ -6,7 +6,9 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use datapath::{Applied, AuditCount, Config, Datapath, DropCount, Error, PortState, Status};
+use datapath::{
+    Applied, AppliedEncryption, AuditCount, Config, Datapath, DropCount, Error, PortState, Status, WantedEncryption,
+};
 use membership::id::NodeId;
 use overlay::fact::{Binding, Vtep};
 use overlay::forwarding::{Change, Forwarding};
@@ -24,6 +26,7 @@ enum Request {
     Apply(Box<Forwarding>, mpsc::Sender<Result<Applied, Error>>),
     Change(Box<Change>, mpsc::Sender<Result<Applied, Error>>),
     Remove(DomainName, mpsc::Sender<Result<(), Error>>),
+    Encrypt(Box<WantedEncryption>, mpsc::Sender<Result<AppliedEncryption, Error>>),
     Drops(mpsc::Sender<Vec<DropCount>>),
     Status(mpsc::Sender<Status>),
     Verify(mpsc::Sender<Vec<&'static str>>),
@@ -127,6 +130,7 @@ impl Host {
                     Some(Request::Apply(wanted, reply)) => drop(reply.send(datapath.apply(&wanted).await)),
                     Some(Request::Change(change, reply)) => drop(reply.send(datapath.apply_change(&change).await)),
                     Some(Request::Remove(domain, reply)) => drop(reply.send(datapath.remove(&domain).await)),
+                    Some(Request::Encrypt(wanted, reply)) => drop(reply.send(datapath.apply_encryption(&wanted).await)),
                     Some(Request::Drops(reply)) => drop(reply.send(datapath.drops().expect("the counters"))),
                     Some(Request::Status(reply)) => drop(reply.send(datapath.status())),
                     Some(Request::Verify(reply)) => drop(reply.send(datapath.verify().expect("the tables"))),
@@ -193,6 +197,14 @@ impl Host {
     pub(crate) fn remove(&self, domain: &str) {
         self.request(|reply| Request::Remove(label(domain), reply))
             .expect("remove");
+    }
+
+    pub(crate) fn encrypt(&self, wanted: WantedEncryption) -> AppliedEncryption {
+        let applied = self
+            .request(|reply| Request::Encrypt(Box::new(wanted), reply))
+            .expect("the map is writable");
+        assert_eq!(applied.problem, None);
+        applied
     }
 
     pub(crate) fn drops(&self) -> Vec<DropCount> {

@@ -4,6 +4,7 @@
 mod bench;
 mod calls;
 mod device;
+mod encryption;
 mod flooding;
 mod functions;
 mod hitless_upgrade;

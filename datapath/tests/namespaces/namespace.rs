@@ -141,6 +141,11 @@ impl Namespace {
         self.counter("snmp", "Tcp:", "RetransSegs")
     }
 
+    /// The IPv4 fragments that the namespace has created.
+    pub(crate) fn ipv4_fragments(&self) -> u64 {
+        self.counter("snmp", "Ip:", "FragCreates")
+    }
+
     /// Reads a counter from a `/proc/net` file that has a row of names and a row of values, both starting with `row`.
     fn counter(&self, file: &str, row: &str, name: &str) -> u64 {
         let text = self.must(&format!("cat /proc/net/{file}"));

@@ -91,6 +91,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        encryption: Default::default(),
     };
     for workload in workloads {
         let mac = Mac::try_from(workload.mac(number)).expect("a unicast address");

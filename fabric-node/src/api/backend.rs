@@ -13,6 +13,7 @@ use super::types::anchors::Anchors;
 use super::types::ca::{Ca, CaRotate};
 use super::types::chain::Push;
 use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
+use super::types::encryption::ClusterEncryption;
 use super::types::error::{ApiError, Code};
 use super::types::moment::Moment;
 use super::types::nodes::{NodeDrained, NodeRemoved};
@@ -191,6 +192,14 @@ pub trait Backend: Send + Sync + 'static {
     /// The peers of every node.
     async fn paths(&self) -> Result<PathMatrix, ApiError> {
         Err(ApiError::refused("this server cannot query other nodes"))
+    }
+    /// The key and the encrypted tunnels of every node.
+    async fn encryption(&self) -> Result<ClusterEncryption, ApiError> {
+        Err(ApiError::refused("this server cannot encrypt"))
+    }
+    /// Starts a rotation of the tunnel keys.
+    async fn rotate_keys(&self, _author: &Author) -> Result<(), ApiError> {
+        Err(ApiError::refused("this server cannot encrypt"))
     }
     /// Creates a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;

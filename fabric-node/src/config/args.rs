@@ -88,6 +88,13 @@ The API serves metrics for Prometheus at /metrics, on the socket and, with an ad
         settings: Settings,
     },
 
+    /// Create the network namespace of the encrypted tunnels, which `run` cannot do inside systemd's sandbox
+    Prepare {
+        /// Node settings
+        #[command(flatten)]
+        settings: Settings,
+    },
+
     /// Remove this node's eBPF pins, links and devices, keeping its key and store
     Purge {
         /// Purge a stopped node whose data directory is gone; IDs are listed in /sys/fs/bpf/fabric

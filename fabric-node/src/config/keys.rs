@@ -22,6 +22,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("store", ETCD_KEYS),
     ("wire", &["max"]),
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
+    ("encryption", &["port", "userspace"]),
     ("api", &["socket", "group", "https"]),
     ("datapath", &["bpffs", "connections"]),
     ("log", &["format", "level"]),

@@ -34,6 +34,8 @@ pub const VXLAN_PORT: u16 = 4789;
 pub const GENEVE_PORT: u16 = 6081;
 /// TCP port of the API over TLS.
 pub const API_PORT: u16 = 7791;
+/// The first of WireGuard's two UDP ports.
+pub const WIREGUARD_PORT: u16 = 7792;
 /// The configuration file if `--config` is not given. It need not exist.
 pub const DEFAULT_FILE: &str = "/etc/fabric/fabric-node.toml";
 /// The default unix socket of the API.
@@ -57,6 +59,8 @@ pub struct Config {
     pub wire: Wire,
     /// The tunnel addresses and ports.
     pub underlay: Underlay,
+    /// WireGuard, for domains with `encryption`.
+    pub encryption: Encryption,
     /// The REST API.
     pub api: Api,
     /// The eBPF datapath.
@@ -140,6 +144,26 @@ pub struct Underlay {
     /// Drops VXLAN packets with reserved bits set.
     #[serde(deserialize_with = "spelling::scalar")]
     pub strict_vxlan: bool,
+}
+
+/// `[encryption]`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Encryption {
+    /// The first of two consecutive UDP ports, which alternate with each key rotation.
+    #[serde(deserialize_with = "spelling::first_of_two_ports")]
+    pub port: u16,
+    /// The WireGuard implementation to run if the kernel has none.
+    pub userspace: Option<PathBuf>,
+}
+
+impl Default for Encryption {
+    fn default() -> Self {
+        Self {
+            port: WIREGUARD_PORT,
+            userspace: None,
+        }
+    }
 }
 
 /// `[api]`.

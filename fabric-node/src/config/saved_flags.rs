@@ -2,14 +2,14 @@
 //! configuration file and the flags of `run` override them, key by key. Values from the configuration file are not
 //! saved, because it is read at every start.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::{API_PORT, Address, AdvertisedAddress, Config, ConfigError};
+use crate::private_file;
 
 /// Name of the file in the data directory.
 const FILE: &str = "settings.toml";
@@ -65,15 +65,12 @@ impl SavedFlags {
 
     /// Deletes the saved flags.
     pub fn remove(data: &Path) -> io::Result<()> {
-        match fs::remove_file(data.join(FILE)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        private_file::remove(data, FILE)
     }
 
     /// Writes the file atomically and durably.
     pub fn write(&self, data: &Path) -> Result<(), ConfigError> {
-        let (path, draft) = (data.join(FILE), data.join(format!(".{FILE}.draft")));
+        let path = data.join(FILE);
         let content = Content {
             version: VERSION,
             given: self.clone(),
@@ -82,21 +79,8 @@ impl SavedFlags {
             path: path.clone(),
             message: error.to_string(),
         })?;
-        let write = || {
-            let mut options = OpenOptions::new();
-            let mut file = options
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&draft)?;
-            file.write_all(HEAD.as_bytes())?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(data)?.sync_all()
-        };
-        write().map_err(|source| ConfigError::Read { path, source })
+        private_file::write(data, FILE, (HEAD.to_owned() + &text).as_bytes())
+            .map_err(|source| ConfigError::Read { path, source })
     }
 
     /// Applies the saved flags to `config` for each key that the configuration file, `text`, does not set.

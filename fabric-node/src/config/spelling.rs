@@ -45,6 +45,13 @@ pub(super) fn connections<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     }
 }
 
+pub(super) fn first_of_two_ports<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    match scalar::<_, i64>(deserializer)? {
+        port @ 1..65_535 => Ok(port as u16),
+        _ => Err(Error::custom("port must be from 1 to 65534")),
+    }
+}
+
 /// A number or a boolean, also in quotes.
 pub(super) fn scalar<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     let value = match toml::Value::deserialize(deserializer)? {

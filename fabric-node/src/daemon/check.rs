@@ -43,6 +43,7 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 ("configuration", Outcome::Ok("valid".to_owned())),
                 ("kernel", kernel()),
                 ("modules", modules()),
+                ("encryption", encryption(config.encryption.userspace.as_deref())),
                 ("bpffs", bpffs(&config.datapath.bpffs)),
                 ("underlay", underlay(&config, &addresses).await),
                 ("clock", clock()),
@@ -152,6 +153,27 @@ fn modules() -> Outcome {
             missing.join(" ")
         )),
         Err(error) => Outcome::Failed(format!("cannot test in a network namespace ({error}): run as root")),
+    }
+}
+
+fn encryption(userspace: Option<&Path>) -> Outcome {
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed =
+        |program: &Path| std::env::split_paths(&search_path).any(|folder| folder.join(program).is_file());
+    match (preflight::has_wireguard(), userspace) {
+        (Ok(true), _) => Outcome::Ok("the kernel has WireGuard".to_owned()),
+        (Ok(false), Some(program)) if is_installed(program) => {
+            Outcome::Ok(format!("{} stands in for the kernel's WireGuard", program.display()))
+        }
+        (Ok(false), Some(program)) => Outcome::Failed(format!(
+            "{} is missing: install it, or change encryption.userspace",
+            program.display()
+        )),
+        (Ok(false), None) => Outcome::Warning(
+            "wireguard is missing: install the module, or set encryption.userspace, before using `encryption`"
+                .to_owned(),
+        ),
+        (Err(error), _) => Outcome::Warning(format!("cannot test in a network namespace ({error}): run as root")),
     }
 }
 

@@ -1,15 +1,18 @@
 //! Log lines on standard error, as text or JSON. Types that hold secrets do not show them in `Debug`.
 
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::set_global_default;
+use tracing_log::{AsLog as _, LogTracer};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Log, LogFormat};
 
 /// Starts logging. Fails if the level is invalid.
 pub(super) fn start(log: &Log) -> Result<(), String> {
-    // netlink_proto warns whenever a dump is abandoned early. quinn_udp warns about unroutable addresses, which already
-    // show up as unreachable peers. The operator's directives come last and override these.
+    // quinn_udp warns about unroutable addresses, which already show up as unreachable peers. The operator's directives
+    // come last and override that.
     validate_level(&log.level)?;
-    let directives = format!("netlink_proto=error,quinn_udp=error,{}", log.level);
+    let directives = format!("quinn_udp=error,{}", log.level);
     let filter = EnvFilter::builder()
         .parse(&directives)
         .map_err(|error| format!("log.level {:?}: {error}", log.level))?;
@@ -19,15 +22,19 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
         // Ignore write errors: reporting them on the same standard error would panic.
         .log_internal_errors(false);
     let started = match log.format {
-        LogFormat::Text => lines.with_ansi(false).try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Text => set_global_default(lines.with_ansi(false).finish()),
+        LogFormat::Json => set_global_default(lines.json().flatten_event(true).finish()),
     };
-    started.map_err(|error| error.to_string())
+    started.map_err(|error| error.to_string())?;
+    // The netlink crates log whole messages, and those for WireGuard contain private keys.
+    let bridge = LogTracer::builder().ignore_all(["netlink_proto", "genetlink", "nl_wireguard"]);
+    let bridged = bridge.with_max_level(LevelFilter::current().as_log()).init();
+    bridged.map_err(|error| error.to_string())
 }
 
 /// Checks that each bare word is a level. A misspelt level would be taken as a target and silence everything else.
 fn validate_level(level: &str) -> Result<(), String> {
-    let is_level = |word: &str| !word.is_empty() && word.parse::<tracing_subscriber::filter::LevelFilter>().is_ok();
+    let is_level = |word: &str| !word.is_empty() && word.parse::<LevelFilter>().is_ok();
     let mut words = level.split(',').map(str::trim);
     match words.find(|word| !word.contains(['=', '[']) && !is_level(word)) {
         None => Ok(()),

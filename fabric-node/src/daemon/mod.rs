@@ -48,6 +48,7 @@ pub async fn main(cli: Cli, out: &mut impl Write) -> Result<(), Failure> {
             settings,
         } => setup::init(&load_config(settings)?, cluster_name, restore.as_deref(), out).await,
         Command::Join { token, settings } => setup::join(&load_config(settings)?, &read_token(token)?, out).await,
+        Command::Prepare { settings } => setup::prepare(&load_config(settings)?.config),
         Command::Purge { former, settings } => setup::purge(&load_config(settings)?.config, former, out).await,
         Command::Leave { settings } => setup::leave(&load_config(settings)?.config, out).await,
         Command::Reset { yes, settings } => setup::reset(&load_config(settings)?.config, yes, out).await,

@@ -15,6 +15,7 @@ use crate::api::types::anchors::Anchors;
 use crate::api::types::ca::{Ca, CaRotate};
 use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
+use crate::api::types::encryption::ClusterEncryption;
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::Moment;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
@@ -29,6 +30,7 @@ use crate::api::types::{
 };
 use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::node_names;
+use crate::encryption;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_transfer, attach, detach};
 use crate::function;
@@ -134,6 +136,7 @@ impl Backend for Node {
         let mut objects = read::list(&self.objects, kind, domain)?;
         gateway::status::complete(&self.objects.context, kind, &mut objects).await;
         function::status::add_step_status(&self.objects.context, kind, &mut objects).await;
+        encryption::report::add_conditions(&self.status, kind, &mut objects);
         Ok(objects)
     }
 
@@ -141,6 +144,7 @@ impl Backend for Node {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
         gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
         function::status::add_step_status(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
+        encryption::report::add_conditions(&self.status, kind, std::slice::from_mut(&mut object));
         if kind == Kind::Domain && self.objects.membership.upgrade().agreed >= 7 {
             self.agent
                 .add_usage(domain, &self.objects.context.hosts(domain), &mut object.status)
@@ -197,6 +201,16 @@ impl Backend for Node {
 
     async fn paths(&self) -> Result<PathMatrix, ApiError> {
         Ok(self.agent.path_matrix().await)
+    }
+
+    async fn encryption(&self) -> Result<ClusterEncryption, ApiError> {
+        let matrix = self.agent.path_matrix().await;
+        Ok(encryption::report::Report::read(&self.status).cluster(matrix))
+    }
+
+    async fn rotate_keys(&self, author: &Author) -> Result<(), ApiError> {
+        tracing::info!(%author, "rotate the tunnel keys");
+        self.reconcile.rotate_keys().await
     }
 
     async fn delete(

@@ -40,6 +40,7 @@ use crate::observe::Agent;
 use crate::observe::flow_log::{self, FlowLog};
 use crate::packages::Packages;
 use crate::reconcile::announce::Announcer;
+use crate::reconcile::encryption::Encryptor;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::ViewReader;
 use crate::reconcile::{Handle, Reconciler, paths};
@@ -163,15 +164,21 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         .transpose()
         .map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
+    let encrypted_prober = Prober::open_encrypted(&datapath).map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
-    let (targets, paths) = paths::start(prober, stop_reconciler.clone());
+    let (targets, paths) = paths::start(prober, encrypted_prober, &stop_reconciler);
     let sight = ViewReader::new(membership.clone());
     let (port, work) = (config.underlay.port, WorkMetrics::default());
     let quarantine = Quarantine::open(&config.node.data);
     let (reconciler, reconcile) = Reconciler::new(
         sight.clone(),
         membership.clone(),
-        (datapath, targets, Announcer::new(sender.clone())),
+        (
+            datapath,
+            targets,
+            Announcer::new(sender.clone()),
+            Encryptor::open(config, membership.id()),
+        ),
         addresses.clone(),
         port,
         (work.clone(), quarantine.clone()),

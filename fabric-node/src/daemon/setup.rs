@@ -12,6 +12,7 @@ use overlay::object::{Kind, Spec};
 use super::{Failure, LoadedConfig, host};
 use crate::backup::{self, Backup, Header, SavedVersion};
 use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
+use crate::encryption::key_file::KeyFile;
 use crate::etcd_store::{self, RestoreError};
 use crate::exit::Exit;
 use crate::packages::Packages;
@@ -259,9 +260,15 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     purge_kernel(config, node, out).await?;
     service::delete_node(data, alone)?;
     quarantine::remove_files(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
+    KeyFile::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     SavedFlags::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;
     Ok(())
+}
+
+/// `fabric-node prepare`.
+pub(super) fn prepare(config: &Config) -> Result<(), Failure> {
+    datapath::prepare_encryption(node_of(&config.node.data)?).map_err(Failure::datapath)
 }
 
 /// Locks the store. A daemon opens it before touching the kernel, so none runs or can start while the lock is held.

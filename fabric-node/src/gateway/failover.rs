@@ -80,10 +80,10 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
         .read()
         .domains
         .values()
-        .map(|it| it.edge.clone())
+        .map(|it| (it.edge.clone(), it.encryption))
         .collect();
     let mut uplinks = BTreeMap::new();
-    for edge in edges {
+    for (edge, encryption) in edges {
         for gateway in edge.gateways.values().filter(|it| !it.nodes.is_empty()) {
             let vtep = |node: &Option<Location>| match node {
                 Some(Location::Host(host)) => local.views.cluster().hosts.get(host).cloned(),
@@ -98,7 +98,9 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
                 interface: gateway.spec.interface.clone().unwrap_or_default(),
                 next_hops: gateway.spec.next_hops.to_vec(),
                 addresses: BTreeSet::new(),
+                encryption,
             });
+            uplink.encryption = uplink.encryption.max(encryption);
             uplink.addresses.extend(edge.announced(&gateway.spec));
         }
     }

@@ -27,6 +27,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::api::types::edge::Report;
+use crate::api::types::encryption::PeerEncryption;
 use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, QuotaUsage, Status};
 
 /// Metrics of the reconciler and the flow log since startup. Clones share their counters.
@@ -129,6 +130,14 @@ impl Scrape {
         )?;
         let alarms = self.status.alarms.len() as f64;
         page.gauge("alarms", "Alarms shown by `fabricctl status`", alarms)?;
+        if let Some(encryption) = &self.status.encryption {
+            let epoch = encryption.epoch.unwrap_or_default() as f64;
+            page.gauge(
+                "encryption_epoch",
+                "Epoch of this node's newest tunnel key; 0 if it has none",
+                epoch,
+            )?;
+        }
         let events = self.status.counters.iter();
         let events = events.map(|(name, count)| ([("event", &**name)], *count));
         page.counters("events", "Membership and API events since startup", events)
@@ -217,6 +226,13 @@ impl Scrape {
             "path_up",
             "Whether the path to a node is up, of those that are probed",
             up,
+        )?;
+        let encrypted =
+            all().filter_map(|(labels, peer)| Some((labels, f64::from(peer.encryption? == PeerEncryption::Encrypted))));
+        page.gauges(
+            "peer_encrypted",
+            "Whether the encrypted tunnel to a node works, if this node uses encryption",
+            encrypted,
         )?;
         let loss = all().filter_map(|(labels, peer)| Some((labels, f64::from(peer.loss_percent?) / 100.0)));
         page.gauges("path_loss_ratio", "Share of the last 64 probes that were lost", loss)?;

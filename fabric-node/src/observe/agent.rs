@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::peer_v6::PeerV6;
 use super::record::{Filter, RECORDS_MAX, Record};
 use super::{blocking, internal};
 use crate::api::types::error::ApiError;
@@ -35,7 +36,7 @@ const CHUNK: usize = 512 * 1024;
 /// A request to a host's agent. The response is a `Result<_, String>` whose type depends on the variant.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Call {
-    /// Returns `Vec<Peer>` and `Vec<Report>`.
+    /// Returns `Vec<PeerV6>` and `Vec<Report>`.
     Health,
     /// Returns `Vec<Record>`, and whether there are more.
     Flows(Label, Filter),
@@ -51,6 +52,8 @@ pub(super) enum Call {
     Usage(Label),
     /// Like `Flows`, but each record comes with its `Option<DecidingStep>`, and whether its denying rule rejects.
     FlowsWithSteps(Label, Filter),
+    /// Like `Health`, but with `Vec<Peer>`.
+    HealthWithEncryption,
 }
 
 /// Captured frames, and how many were missed.
@@ -123,6 +126,10 @@ impl Agent {
     pub(crate) async fn answer(&self, call: &[u8]) -> Result<Bytes, String> {
         let answer = match rpc::decode(call).map_err(|error| error.to_string())? {
             Call::Health => encode((
+                Vec::from_iter(report::all_peers(&self.node).into_iter().map(PeerV6::from)),
+                gateways::reports(&self.node.reconcile.directory),
+            )),
+            Call::HealthWithEncryption => encode((
                 report::all_peers(&self.node),
                 gateways::reports(&self.node.reconcile.directory),
             )),

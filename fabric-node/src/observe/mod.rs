@@ -4,9 +4,11 @@
 mod agent;
 mod blame;
 pub(crate) mod capture;
+mod encryption;
 pub(crate) mod flow_log;
 pub(crate) mod flows;
 mod live;
+mod peer_v6;
 mod record;
 mod remote;
 pub(crate) mod trace;

@@ -9,6 +9,7 @@ use membership::id::NodeId;
 use serde::de::DeserializeOwned;
 
 use super::agent::{Agent, Call};
+use super::peer_v6::PeerV6;
 use crate::api::types::Peer;
 use crate::api::types::edge::Report;
 use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
@@ -17,7 +18,7 @@ use crate::rpc;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The response to [`Call::Health`].
+/// The response to [`Call::HealthWithEncryption`].
 pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);
 
 impl Agent {
@@ -58,11 +59,27 @@ impl Agent {
         node_names(&[host], &self.node.views.node_names()).concat()
     }
 
+    /// The peers and gateways of each host that answers.
+    pub(super) async fn health(
+        &self,
+        hosts: &BTreeSet<NodeId>,
+        coverage: &mut Coverage,
+    ) -> BTreeMap<NodeId, HostHealth> {
+        if self.node.membership.upgrade().agreed >= 7 {
+            return self.call_all(hosts, &Call::HealthWithEncryption, coverage).await;
+        }
+        let answers = self
+            .call_all::<(Vec<PeerV6>, Vec<Report>)>(hosts, &Call::Health, coverage)
+            .await;
+        let converted = answers
+            .into_iter()
+            .map(|(host, (peers, reports))| (host, (peers.into_iter().map(Peer::from).collect(), reports)));
+        converted.collect()
+    }
+
     pub(crate) async fn path_matrix(&self) -> PathMatrix {
         let (names, mut coverage) = (self.node.views.node_names(), Coverage::default());
-        let rows = self
-            .call_all::<HostHealth>(&names.keys().copied().collect(), &Call::Health, &mut coverage)
-            .await;
+        let rows = self.health(&names.keys().copied().collect(), &mut coverage).await;
         let mut nodes = Vec::from_iter(rows.into_iter().map(|(id, (peers, _))| NodePaths {
             name: names[&id].to_string(),
             peers,

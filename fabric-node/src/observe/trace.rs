@@ -14,7 +14,7 @@ use super::agent::{Agent, Call};
 use super::blame::Blame;
 use super::record::{self, ICMP, ICMPV6};
 use super::remote::HostHealth;
-use super::{blocking, bounded, live, tracer};
+use super::{blocking, bounded, encryption, live, tracer};
 use crate::api::types::Path as PathState;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Coverage, Trace, TracePath, TraceQuery, TraceStep};
@@ -32,9 +32,8 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
     // No backend health is set yet, so these paths cover all backends.
     let possible = tracer.paths(tuple, None);
-    let health = agent
-        .call_all(&hosts(&tracer, &possible), &Call::Health, &mut coverage)
-        .await;
+    let mut health = agent.health(&hosts(&tracer, &possible), &mut coverage).await;
+    encryption::select_paths(tracer.view.spec.encryption, &mut health);
     let names = agent.node.views.node_names();
     add_health(agent, &mut tracer, &possible, &health);
     let mut paths = tracer.paths(tuple, None);
@@ -59,6 +58,9 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
         )
         .await?;
         paths = sightings.paths(&tracer, tuple, &expected, &names);
+    }
+    for path in &mut paths {
+        encryption::annotate(tracer.view.spec.encryption, path, &health, query.live);
     }
     paths.sort_by_key(|it| it.reason.is_none());
     if paths.len() > PATHS_MAX {

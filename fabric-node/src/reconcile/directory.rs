@@ -11,6 +11,7 @@ use overlay::fact::Binding;
 use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
 use overlay::name::{DomainName, EndpointName, NetworkName};
+use overlay::object::domain::Encryption;
 use overlay::object::services::Record;
 
 use super::incremental::Update;
@@ -84,6 +85,7 @@ pub(crate) struct Domain {
     /// The shared addresses that local endpoints hold.
     held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
     pub(crate) edge: Arc<Edge>,
+    pub(crate) encryption: Encryption,
 }
 
 impl Directory {
@@ -145,12 +147,20 @@ impl Directory {
                 };
                 Some((workload.id.endpoint, Arc::new(workload)))
             }));
-        domain.edge = forwarding.edge.clone().into();
+        (domain.edge, domain.encryption) = (forwarding.edge.clone().into(), forwarding.encryption);
         content.domains.insert(name.clone(), domain);
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Content> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn encryption(&self, domain: &DomainName) -> Encryption {
+        self.read()
+            .domains
+            .get(domain)
+            .map(|it| it.encryption)
+            .unwrap_or_default()
     }
 
     pub(crate) fn edge(&self, domain: &DomainName) -> Option<Arc<Edge>> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use datapath::{Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
+use datapath::{AppliedEncryption, Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
 use datapath::{PathState, PathVerdict};
 use membership::id::Label;
 use membership::id::NodeId;
@@ -34,6 +34,7 @@ pub(super) enum Query {
     LoadFunction(FunctionFile, oneshot::Sender<Result<LoadedFunction, FunctionError>>),
     RemoveFunction(Label, Label, oneshot::Sender<Result<(), FunctionError>>),
     Unreachable(Unreachable),
+    RotateKeys(oneshot::Sender<Result<(), ApiError>>),
 }
 
 /// A function to be loaded.
@@ -51,6 +52,7 @@ pub(crate) struct FunctionFile {
 pub(crate) struct Handle {
     pub(super) queries: mpsc::Sender<Query>,
     pub(super) applied: watch::Receiver<AppliedState>,
+    pub(super) encryption: watch::Receiver<Option<AppliedEncryption>>,
     pub(super) passes_started: Arc<AtomicU64>,
     pub(crate) directory: Directory,
 }
@@ -70,6 +72,15 @@ impl Handle {
     /// Subscribes to the applied state.
     pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applied.clone()
+    }
+
+    /// The state of the encrypted tunnels; `None` if this host does not use encryption.
+    pub(crate) fn encryption(&self) -> Option<AppliedEncryption> {
+        self.encryption.borrow().clone()
+    }
+
+    pub(crate) async fn rotate_keys(&self) -> Result<(), ApiError> {
+        self.query(Query::RotateKeys).await?
     }
 
     /// The number of reconcile passes started so far.
@@ -147,18 +158,20 @@ impl Handle {
     pub(crate) async fn watch_paths(self, mut paths: Paths, membership: Membership) {
         let mut last_sent = Unreachable::default();
         // Poll as well: gossip may declare a host dead at any time after its path went down.
-        while !matches!(tokio::time::timeout(LIVENESS_POLL, paths.changed()).await, Ok(Err(_))) {
+        while tokio::time::timeout(LIVENESS_POLL, paths.changed()).await != Ok(false) {
             let is_down = |(host, path): (&NodeId, &PathState)| (path.verdict == PathVerdict::Down).then_some(*host);
             let mut now = Unreachable {
-                down: paths.borrow().iter().filter_map(is_down).collect(),
+                down: paths.clear.borrow().iter().filter_map(is_down).collect(),
+                encrypted_down: paths.encrypted.borrow().iter().filter_map(is_down).collect(),
                 lost: BTreeSet::new(),
             };
-            if !now.down.is_empty() && membership.may_act_on_liveness() {
+            let down = &now.down | &now.encrypted_down;
+            if !down.is_empty() && membership.may_act_on_liveness() {
                 let dead = membership
                     .members()
                     .into_iter()
                     .filter(|it| it.liveness == Liveness::Dead);
-                now.lost = dead.map(|it| it.id).filter(|it| now.down.contains(it)).collect();
+                now.lost = dead.map(|it| it.id).filter(|it| down.contains(it)).collect();
             }
             if now != last_sent && self.queries.send(Query::Unreachable(now.clone())).await.is_ok() {
                 last_sent = now;

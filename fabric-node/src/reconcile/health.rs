@@ -7,6 +7,7 @@ use overlay::forwarding::Change;
 use overlay::forwarding::backends::Health;
 use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
+use overlay::object::domain::Encryption;
 
 use super::incremental::Update;
 use super::{Reconciler, is_waiting};
@@ -16,7 +17,9 @@ use super::{Reconciler, is_waiting};
 pub(crate) struct Unreachable {
     /// Hosts whose tunnel path fails its probes.
     pub(super) down: BTreeSet<NodeId>,
-    /// The subset of `down` that gossip has also declared dead.
+    /// The same for the encrypted tunnels.
+    pub(super) encrypted_down: BTreeSet<NodeId>,
+    /// Those of either kind that gossip has also declared dead.
     pub(super) lost: BTreeSet<NodeId>,
 }
 
@@ -24,7 +27,7 @@ impl Reconciler {
     /// Adds the current backend health to compiled forwarding state.
     pub(super) fn add_health(&self, order: &mut Update) {
         if let Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) = order {
-            forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge);
+            forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge, forwarding.encryption);
         }
     }
 
@@ -65,7 +68,7 @@ impl Reconciler {
         let Some(edge) = self.directory.edge(domain).filter(|edge| !edge.balancers.is_empty()) else {
             return Ok(());
         };
-        let health = self.health(domain, &edge);
+        let health = self.health(domain, &edge, self.directory.encryption(domain));
         self.datapath.set_health(domain, health.clone())?;
         let edge = Edge {
             health,
@@ -80,10 +83,16 @@ impl Reconciler {
         Ok(())
     }
 
-    fn health(&self, domain: &DomainName, edge: &Edge) -> Health {
-        let Unreachable { down, lost } = self.unreachable.clone();
+    fn health(&self, domain: &DomainName, edge: &Edge, encryption: Encryption) -> Health {
+        let is_encrypted = |host: &&NodeId| encryption.applies(self.encryptor.file.confirmed.contains(host));
+        let clear = self.unreachable.down.iter().filter(|host| !is_encrypted(host));
+        let down = BTreeSet::from_iter(
+            clear
+                .chain(self.unreachable.encrypted_down.iter().filter(is_encrypted))
+                .copied(),
+        );
         Health {
-            lost,
+            lost: &self.unreachable.lost & &down,
             ..self
                 .membership
                 .read(|replica| Health::read(replica, domain, edge, down))

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use self::announce::Announcer;
 use self::applied::{AppliedDomain, AppliedState};
 use self::directory::Directory;
+use self::encryption::Encryptor;
 pub(crate) use self::handle::{FunctionFile, Handle};
 use self::handle::{QUERY_TIMEOUT, Query};
 use self::incremental::{Desired, IncrementalCompiler, Inputs, Update};
@@ -36,6 +37,7 @@ pub(crate) mod announce;
 pub(crate) mod applied;
 mod caches;
 pub(crate) mod directory;
+pub(crate) mod encryption;
 pub(crate) mod gateways;
 mod handle;
 mod health;
@@ -112,6 +114,7 @@ pub(crate) struct Reconciler {
     quarantine: Quarantine,
     directory: Directory,
     announcer: Announcer,
+    encryptor: Encryptor,
     /// Hosts whose path is down.
     unreachable: health::Unreachable,
 }
@@ -121,7 +124,7 @@ impl Reconciler {
     pub(crate) fn new(
         sight: ViewReader,
         membership: Membership,
-        (datapath, paths, announcer): (Datapath, ProbeTargets, Announcer),
+        (datapath, paths, announcer, encryptor): (Datapath, ProbeTargets, Announcer, Encryptor),
         addresses: Addresses,
         port: u16,
         (work, quarantine): (WorkMetrics, Quarantine),
@@ -132,6 +135,7 @@ impl Reconciler {
         let handle = Handle {
             queries: sender,
             applied: seen,
+            encryption: encryptor.applied.subscribe(),
             passes_started: begun.clone(),
             directory: Directory::default(),
         };
@@ -157,6 +161,7 @@ impl Reconciler {
                 checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
                 directory: handle.directory.clone(),
                 announcer,
+                encryptor,
                 quarantine,
                 unreachable: health::Unreachable::default(),
             },
@@ -183,11 +188,12 @@ impl Reconciler {
                     Ok(Scope::System) | Err(broadcast::error::RecvError::Lagged(_)) => {
                         self.mark_changed();
                         self.queue.mark(Job::Vtep, Instant::now());
+                        self.queue.mark(Job::Encryption, Instant::now());
                         self.follow_inputs(self.views.inputs());
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                Some(question) = self.queries.recv() => self.handle_query(question),
+                Some(question) = self.queries.recv() => self.handle_query(question).await,
                 () = sleep_until(next) => self.run_next_job().await,
                 () = self.datapath.events_pending() => {
                     if self.datapath.handle_events().await {
@@ -223,6 +229,7 @@ impl Reconciler {
     fn mark_installed(&mut self) {
         let now = Instant::now();
         self.queue.mark(Job::Vtep, now);
+        self.queue.mark(Job::Encryption, now);
         self.compiler.invalidate();
         for domain in self.known_domains().difference(&self.idle) {
             self.queue.mark(Job::Domain(domain.clone()), now);
@@ -249,10 +256,11 @@ impl Reconciler {
         domains
     }
 
-    fn handle_query(&mut self, question: Query) {
+    async fn handle_query(&mut self, question: Query) {
         // Send errors are ignored: the caller may have timed out.
         match question {
             Query::Unreachable(hosts) => self.set_unreachable(hosts),
+            Query::RotateKeys(to) => drop(to.send(self.rotate_keys().await)),
             Query::Run(run) => run(&mut self.datapath),
             Query::Status(to) => drop(to.send(self.datapath.status())),
             Query::Check(domain, endpoint, binding, to) => {
@@ -290,6 +298,8 @@ impl Reconciler {
         let result = match &job {
             Job::Vtep => self.publish_vtep().await,
             Job::Cutover => self.cut_over(),
+            // It reports its own result, and repeats too often to wake the watchers of the applied state.
+            Job::Encryption => return self.reconcile_encryption().await,
             Job::Domain(domain) => self.reconcile_domain(domain).await,
         };
         self.record_result(&job, result.as_ref().err());
@@ -432,6 +442,11 @@ impl Reconciler {
         domain: &DomainName,
         order: &Update,
     ) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
+        let encryption = match order {
+            Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) => forwarding.encryption,
+            Update::Remove => Default::default(),
+        };
+        self.note_encryption(domain, encryption).await;
         let begun = Instant::now();
         let applied = match order {
             Update::Remove => return self.uninstall(domain).await,
@@ -444,11 +459,11 @@ impl Reconciler {
             }
             Update::Replace(wanted) => {
                 self.idle.remove(domain);
-                self.paths.set(domain, &wanted.hosts);
+                self.paths.set(domain, &wanted.hosts, encryption);
                 self.datapath.apply(wanted).await?
             }
             Update::Change(change) => {
-                self.paths.set(domain, &change.forwarding.hosts);
+                self.paths.set(domain, &change.forwarding.hosts, encryption);
                 self.datapath.apply_change(change).await?
             }
         };
@@ -478,7 +493,7 @@ impl Reconciler {
 
     async fn uninstall(&mut self, domain: &DomainName) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
         if !self.idle.contains(domain) {
-            self.paths.set(domain, &BTreeMap::new());
+            self.paths.set(domain, &BTreeMap::new(), Default::default());
             self.directory.update(domain, &Update::Remove, |_| None);
             LocalIds::update(&self.directory, &self.datapath, domain, &Update::Remove);
             self.announcer
@@ -530,6 +545,7 @@ impl Reconciler {
         self.applied.send_modify(|applied| {
             match (job, error) {
                 (Job::Vtep, error) => applied.vtep_error = error.cloned(),
+                (Job::Encryption, _) => {}
                 (Job::Cutover, error) => applied.cutover_error = error.cloned(),
                 (Job::Domain(domain), Some(error)) => drop(applied.failures.insert(domain.clone(), error.clone())),
                 (Job::Domain(domain), None) => {

@@ -6,6 +6,7 @@ use datapath::{PROBE_INTERVAL, PathState, Prober};
 use membership::id::NodeId;
 use overlay::fact::Vtep;
 use overlay::name::DomainName;
+use overlay::object::domain::Encryption;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -13,45 +14,73 @@ use tokio_util::sync::CancellationToken;
 /// For each domain, the VTEPs of the hosts that its FDB entries point to.
 type HostsByDomain = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
 
-/// Tells the prober task which hosts to probe.
-#[derive(Debug)]
-pub(crate) struct ProbeTargets(watch::Sender<HostsByDomain>);
+type PathsByHost = BTreeMap<NodeId, PathState>;
+
+/// Tells the prober tasks which hosts to probe.
+#[derive(Debug, Default)]
+pub(crate) struct ProbeTargets {
+    clear: watch::Sender<HostsByDomain>,
+    encrypted: watch::Sender<HostsByDomain>,
+}
 
 impl ProbeTargets {
-    /// Sets the remote hosts that a domain needs to reach.
-    pub(crate) fn set(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>) {
-        self.0.send_if_modified(|wanted| {
-            let before = if hosts.is_empty() {
-                wanted.remove(domain)
-            } else {
-                wanted.insert(domain.clone(), hosts.clone())
-            };
-            before.as_ref().map_or(!hosts.is_empty(), |before| before != hosts)
-        });
+    /// Sets the remote hosts that a domain needs to reach. Each kind of tunnel that it may use is probed.
+    pub(crate) fn set(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>, encryption: Encryption) {
+        for (targets, is_used) in [
+            (&self.clear, encryption != Encryption::Required),
+            (&self.encrypted, !encryption.is_none()),
+        ] {
+            targets.send_if_modified(|wanted| match is_used && !hosts.is_empty() {
+                true => wanted.insert(domain.clone(), hosts.clone()).as_ref() != Some(hosts),
+                false => wanted.remove(domain).is_some(),
+            });
+        }
     }
 }
 
-/// The state of the path to each probed host.
-pub(crate) type Paths = watch::Receiver<BTreeMap<NodeId, PathState>>;
-
-/// Spawns the prober task, which runs until stopped.
-pub(crate) fn start(prober: Prober, stop: CancellationToken) -> (ProbeTargets, Paths) {
-    let (targets, wanted) = watch::channel(HostsByDomain::new());
-    let (found, paths) = watch::channel(BTreeMap::new());
-    tokio::spawn(async move {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = run(prober, wanted, found) => {}
-        }
-    });
-    (ProbeTargets(targets), paths)
+/// The state of the paths to each probed host.
+#[derive(Debug, Clone)]
+pub(crate) struct Paths {
+    pub(crate) clear: watch::Receiver<PathsByHost>,
+    pub(crate) encrypted: watch::Receiver<PathsByHost>,
 }
 
-async fn run(
-    mut prober: Prober,
-    mut wanted: watch::Receiver<HostsByDomain>,
-    found: watch::Sender<BTreeMap<NodeId, PathState>>,
-) {
+impl Paths {
+    /// Waits for a change. Returns false once probing has stopped.
+    pub(crate) async fn changed(&mut self) -> bool {
+        tokio::select! {
+            changed = self.clear.changed() => changed.is_ok(),
+            changed = self.encrypted.changed() => changed.is_ok(),
+        }
+    }
+
+    /// The clear path to each host, or the encrypted one if only that is probed.
+    pub(crate) fn merged(&self) -> PathsByHost {
+        let mut paths = self.encrypted.borrow().clone();
+        paths.extend(self.clear.borrow().iter());
+        paths
+    }
+}
+
+/// Spawns the prober tasks, which run until stopped.
+pub(crate) fn start(clear: Prober, encrypted: Prober, stop: &CancellationToken) -> (ProbeTargets, Paths) {
+    let spawn = |prober, targets: &watch::Sender<HostsByDomain>| {
+        let (found, paths) = watch::channel(BTreeMap::new());
+        tokio::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(run(prober, targets.subscribe(), found)),
+        );
+        paths
+    };
+    let targets = ProbeTargets::default();
+    let paths = Paths {
+        clear: spawn(clear, &targets.clear),
+        encrypted: spawn(encrypted, &targets.encrypted),
+    };
+    (targets, paths)
+}
+
+async fn run(mut prober: Prober, mut wanted: watch::Receiver<HostsByDomain>, found: watch::Sender<PathsByHost>) {
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut worked = true;
@@ -72,6 +101,12 @@ async fn run(
             *known = paths;
             differs
         });
+        if found.borrow().is_empty() && worked {
+            if wanted.changed().await.is_err() {
+                return;
+            }
+            wanted.mark_changed();
+        }
     }
 }
 
@@ -93,8 +128,8 @@ mod tests {
 
     #[tokio::test]
     async fn targets_notify_only_on_change() {
-        let (sender, mut wanted) = watch::channel(HostsByDomain::new());
-        let targets = ProbeTargets(sender);
+        let targets = ProbeTargets::default();
+        let mut wanted = targets.clear.subscribe();
         let red: DomainName = "red".parse().expect("a label");
         let host = Vtep {
             ipv4: Some([192, 0, 2, 2].into()),
@@ -104,7 +139,7 @@ mod tests {
         };
         let hosts: BTreeMap<NodeId, Vtep> = [(NodeId::of_key(&[2; 32]), host)].into();
         let mut changed = |hosts: &BTreeMap<NodeId, Vtep>| {
-            targets.set(&red, hosts);
+            targets.set(&red, hosts, Encryption::None);
             let changed = wanted.has_changed().expect("the sender is alive");
             wanted.mark_unchanged();
             (changed, wanted.borrow().len())

@@ -23,6 +23,8 @@ pub(crate) enum Job {
     Vtep,
     /// Cuts over to this build's tables in a hitless upgrade.
     Cutover,
+    /// Updates this host's keys and encrypted tunnels.
+    Encryption,
     /// Compiles and applies one domain.
     Domain(DomainName),
 }

@@ -127,8 +127,8 @@ async fn reconciler() -> Reconciler {
         strict_vxlan: false,
         connections: datapath::CONNECTIONS_MAX,
     };
-    let datapath = Datapath::open(kernel.clone()).await.unwrap();
-    let (targets, _) = paths::start(datapath::Prober::open(&kernel).unwrap(), CancellationToken::new());
+    let datapath = Datapath::open(kernel).await.unwrap();
+    let encryptor = Encryptor::open(&Default::default(), membership.id());
     let addresses = Addresses {
         advertise: vec![listen],
         ipv4,
@@ -139,7 +139,7 @@ async fn reconciler() -> Reconciler {
     Reconciler::new(
         view_reader,
         membership,
-        (datapath, targets, arp),
+        (datapath, ProbeTargets::default(), arp, encryptor),
         addresses,
         4789,
         (WorkMetrics::default(), quarantine),

@@ -15,6 +15,7 @@ use overlay::follow::Holdings;
 use overlay::name::DomainName;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
+use overlay::view::keys::ClusterKeys;
 
 use super::caches::{CatalogueCache, ClaimRules, ClusterCache};
 use super::incremental::{CompileScope, CompiledDomain, Inputs, Snapshot};
@@ -152,6 +153,13 @@ impl ViewReader {
     /// The current cluster-wide state that all views share.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         self.inputs().cluster
+    }
+
+    /// The tunnel keys of the hosts.
+    pub(crate) fn keys(&self) -> ClusterKeys {
+        let cluster = self.cluster();
+        self.membership
+            .read(|replica| ClusterKeys::read(replica, cluster.hosts.keys().copied()))
     }
 
     pub(super) fn inputs(&self) -> Inputs {

@@ -28,6 +28,7 @@ mod tests {
 
     fn peer(name: &str, path: Path, loss_percent: Option<u8>, rtt_us: Option<u64>) -> Peer {
         Peer {
+            encryption: None,
             id: name.to_owned(),
             name: name.to_owned(),
             state: PeerState::Live,

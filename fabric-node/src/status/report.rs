@@ -15,11 +15,13 @@ use super::path_ranking::worst_paths;
 use super::quarantined;
 use super::sources::StatusSources;
 use super::unknown::UnknownRecords;
+use crate::api::types::encryption::PeerEncryption;
 use crate::api::types::{
     Alarm, Audit, ClusterStatus, Condition, Connections, DatapathStatus, Device, Direction, DomainStatus, Drop, Hook,
     Loss, LostPeer, NodeStatus, Path, Peer, PeerCounts, PeerState, SelfTest, Status, Underlay,
 };
 use crate::display::{node_names, peer_state};
+use crate::encryption::report::Report;
 use crate::reconcile::applied::{AppliedDomain, AppliedState};
 use crate::reconcile::initial_sync::CUTOVER_TIMEOUT;
 use crate::reconcile::views::ViewReader;
@@ -37,11 +39,12 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
     let applied = sources.reconcile.applied().borrow().clone();
     let membership = &sources.membership;
     let cluster = membership.cluster();
+    let encryption = Report::read(sources);
     let domains = sources
         .views
         .domains()
         .into_iter()
-        .filter_map(|name| domain(&sources.views, &applied, &name));
+        .filter_map(|name| domain(&sources.views, &applied, &encryption, &name));
     let peers = all_peers(sources);
     let (waits, pressure) = (
         datapath.waits,
@@ -69,6 +72,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .map(of_membership)
             .chain(alarms(&applied))
             .chain(pressure)
+            .chain(encryption.alarm(sources))
             .chain(waits.and_then(|waits| cutover_alarm(waits, &applied)))
             .chain(clash_alarms(&sources.views.cluster()))
             .chain(unknown.alarm())
@@ -83,6 +87,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .chain([("records_unknown", unknown.count())])
             .map(|(name, count)| (name.to_owned(), count))
             .collect(),
+        encryption: encryption.status(),
     }
 }
 
@@ -108,10 +113,23 @@ fn node_status(sources: &StatusSources) -> NodeStatus {
 /// The nodes other than this one, by name, with the paths to them.
 pub(crate) fn all_peers(sources: &StatusSources) -> Vec<Peer> {
     let (members, now) = (sources.membership.members(), wallclock::since_epoch());
-    peers(sources.membership.id(), members, &sources.paths.borrow(), now)
+    let encryption = Report::read(sources);
+    peers(
+        sources.membership.id(),
+        members,
+        &sources.paths.merged(),
+        |host| encryption.peer(host),
+        now,
+    )
 }
 
-fn peers(here: NodeId, members: Vec<Member>, paths: &BTreeMap<NodeId, PathState>, now: Duration) -> Vec<Peer> {
+fn peers(
+    here: NodeId,
+    members: Vec<Member>,
+    paths: &BTreeMap<NodeId, PathState>,
+    encryption: impl Fn(NodeId) -> Option<PeerEncryption>,
+    now: Duration,
+) -> Vec<Peer> {
     let micros = |time: Duration| u64::try_from(time.as_micros()).ok();
     let peer = |member: Member| {
         let known = paths.get(&member.id).copied().unwrap_or_default();
@@ -125,6 +143,7 @@ fn peers(here: NodeId, members: Vec<Member>, paths: &BTreeMap<NodeId, PathState>
             loss_percent: known.loss_percent,
             path_mtu: known.mtu,
             certificate_left_s: member.certificate_left(now).map(|left| left.as_secs()),
+            encryption: encryption(member.id),
         }
     };
     let mut peers: Vec<Peer> = members
@@ -175,7 +194,12 @@ fn counts(peers: &[Peer]) -> PeerCounts {
 }
 
 /// Returns `None` for a deleted domain.
-fn domain(view_reader: &ViewReader, applied: &AppliedState, name: &overlay::name::DomainName) -> Option<DomainStatus> {
+fn domain(
+    view_reader: &ViewReader,
+    applied: &AppliedState,
+    encryption: &Report,
+    name: &overlay::name::DomainName,
+) -> Option<DomainStatus> {
     let seen = view_reader.read(name);
     let view = seen.view?;
     let applied_domain = applied.domains.get(name);
@@ -192,7 +216,11 @@ fn domain(view_reader: &ViewReader, applied: &AppliedState, name: &overlay::name
         here,
         programmed: applied_domain.is_some_and(|it| it.root == seen.root) && !applied.failures.contains_key(name),
         digest: seen.root.to_string(),
-        conditions: applied_domain.map(conditions).unwrap_or_default(),
+        conditions: applied_domain
+            .into_iter()
+            .flat_map(conditions)
+            .chain(encryption.condition(&view))
+            .collect(),
     })
 }
 
@@ -413,7 +441,7 @@ mod tests {
             mtu: Some(1500),
         };
         let paths = [(NodeId::of_key(&[2; 32]), up)].into();
-        let peers = peers(NodeId::of_key(&[1; 32]), members, &paths, Duration::ZERO);
+        let peers = peers(NodeId::of_key(&[1; 32]), members, &paths, |_| None, Duration::ZERO);
         let seen: Vec<_> = peers
             .iter()
             .map(|peer| (peer.name.as_str(), peer.state, peer.rtt_us))
@@ -450,7 +478,13 @@ mod tests {
                 ..PathState::default()
             };
             let paths = [(NodeId::of_key(&[2; 32]), state)].into();
-            let peers = peers(here, vec![member(2, "b", liveness, None)], &paths, Duration::ZERO);
+            let peers = peers(
+                here,
+                vec![member(2, "b", liveness, None)],
+                &paths,
+                |_| None,
+                Duration::ZERO,
+            );
             lost_peers(&peers).first().map(|lost| lost.what)
         };
         for (liveness, verdict, expected) in [

@@ -111,6 +111,7 @@ impl Backend for MockBackend {
                 message: text("192.0.2.9 has no certificate"),
             }],
             counters: [(text("links_up"), 2)].into(),
+            encryption: None,
         })
     }
 
@@ -125,6 +126,7 @@ impl Backend for MockBackend {
             loss_percent,
             path_mtu: loss_percent.map(|_| 1500),
             certificate_left_s: Some(if state == PeerState::Live { 60 * 86_400 } else { 0 }),
+            encryption: None,
         };
         let live = peer("bbbbbbbbbbbb", "h2", PeerState::Live, Some(1234), Path::Unknown, None);
         Ok(vec![

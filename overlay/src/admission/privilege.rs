@@ -64,6 +64,7 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
             ("the set of domains", json!(true)),
             ("spec.trustedSigners", json!(it.trusted_signers)),
             ("spec.encapsulation", json!(it.encapsulation)),
+            ("spec.encryption", json!(it.encryption)),
             ("spec.quota", json!(it.quota)),
         ],
         Spec::Network(it) => vec![

@@ -74,6 +74,8 @@ pub enum Rule {
     /// A Domain's `domain` differs from its `name`.
     #[error("a Domain is its own domain: leave the field out or write {0}")]
     DomainOfDomain(Label),
+    #[error("encrypted tunnels use VXLAN: remove `encapsulation: geneve`")]
+    EncryptedGeneve,
     /// The Domain is neither stored nor part of the apply.
     #[error("there is no domain {0}; create it first")]
     NoDomain(Label),

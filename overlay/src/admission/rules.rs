@@ -12,6 +12,7 @@ use super::catalogue::Contents;
 use super::holders::{AssignedAddress, Holders};
 use super::lookup::Lookup;
 use super::refusal::{Refusal, Rule};
+use crate::object::domain::Encapsulation;
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, Kind, NetworkSpec, Object, Spec};
 use crate::types::address::router_mac;
@@ -81,12 +82,17 @@ pub(super) fn check(
             check.refuse(index, "spec", Rule::TooLarge(size));
         }
         match &object.spec {
-            Spec::Domain(_) if object.name == *domain => {}
-            Spec::Domain(_) => check.refuse(index, "domain", Rule::DomainOfDomain(object.name.clone())),
+            Spec::Domain(_) if object.name != *domain => {
+                check.refuse(index, "domain", Rule::DomainOfDomain(object.name.clone()));
+            }
+            Spec::Domain(given) if given.encapsulation == Encapsulation::Geneve && !given.encryption.is_none() => {
+                check.refuse(index, "spec.encryption", Rule::EncryptedGeneve);
+            }
             Spec::Network(given) => check.network(index, &object.name, given),
             Spec::Endpoint(given) => check.endpoint(index, &object.name, given),
             Spec::Router(given) => check.router(index, &object.name, given),
-            Spec::SecurityPolicy(_)
+            Spec::Domain(_)
+            | Spec::SecurityPolicy(_)
             | Spec::Gateway(_)
             | Spec::FloatingIP(_)
             | Spec::LoadBalancer(_)

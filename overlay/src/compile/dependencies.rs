@@ -16,7 +16,7 @@ pub struct Dependencies {
     domain: DomainName,
     vnis: Vec<Vni>,
     gateway_nodes: BTreeSet<Label>,
-    /// The largest MTU that a network sets.
+    /// The largest MTU that a network needs, including the overhead of encryption.
     mtu: Option<u16>,
     /// A gateway on this host keeps traffic away from the addresses of all nodes.
     forwards_gateway: bool,
@@ -40,7 +40,9 @@ impl Dependencies {
             domain: view.domain.clone(),
             vnis: networks.clone().filter_map(|it| it.spec.vni).collect(),
             gateway_nodes: gateways.flat_map(|it| it.spec.nodes.iter().cloned()).collect(),
-            mtu: networks.filter_map(|it| Some(it.spec.mtu?.get())).max(),
+            mtu: networks
+                .filter_map(|it| Some(it.spec.mtu?.get() + view.spec.encryption.overhead()))
+                .max(),
             forwards_gateway: !forwarding.edge.gateways.is_empty(),
         }
     }

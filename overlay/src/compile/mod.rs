@@ -96,6 +96,7 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
         default_policy: policies.default,
         connection_quota: view.spec.quota.connections,
         encapsulation: view.spec.encapsulation,
+        encryption: view.spec.encryption,
         routers,
         rules: Vec::new(),
         hosts: hosts(view, &stations, &edge),

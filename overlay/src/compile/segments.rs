@@ -36,7 +36,8 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
         .values()
         .map(|vtep| vtep.underlay_mtu)
         .min()
-        .unwrap_or(DEFAULT_UNDERLAY_MTU);
+        .unwrap_or(DEFAULT_UNDERLAY_MTU)
+        .saturating_sub(view.spec.encryption.overhead());
     let mut by_age: Vec<(&NetworkName, &NetworkView)> = view.networks.iter().collect();
     by_age.sort_by_key(|(name, network)| (network.stamp, *name));
     let mut numbers: BTreeMap<Vni, &NetworkName> = BTreeMap::new();
@@ -144,7 +145,7 @@ fn routable_subnets(
 }
 
 fn check_mtu(view: &View, name: &NetworkName, mtu: Mtu, report: &mut Report) {
-    let carried = |underlay: u16| underlay.saturating_sub(Mtu::TUNNEL_OVERHEAD);
+    let carried = |underlay: u16| underlay.saturating_sub(Mtu::TUNNEL_OVERHEAD + view.spec.encryption.overhead());
     let narrow: Vec<_> = view
         .hosts
         .iter()

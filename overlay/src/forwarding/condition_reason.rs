@@ -77,6 +77,7 @@ reasons! {
     ApplyUnfinished: OwnDomain,
     TooManyRules: OwnDomain,
     ShareExceeded: OwnDomain,
+    NotEncrypted: OwnDomain,
     // Gateways, floating IPs and load balancers
     AddressConflict: OtherDomain(OLDER_OBJECT),
     NoRouter: OwnDomain,

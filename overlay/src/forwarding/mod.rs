@@ -24,7 +24,7 @@ use self::edge::Edge;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;
-use crate::object::kinds::domain::{DefaultPolicy, Encapsulation};
+use crate::object::kinds::domain::{DefaultPolicy, Encapsulation, Encryption};
 pub use crate::object::kinds::policy::Action;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, RouterName, Vni};
 use crate::view::fact::{Binding, Vtep};
@@ -38,6 +38,8 @@ pub struct Forwarding {
     pub default_policy: DefaultPolicy,
     /// The tunnel protocol between hosts.
     pub encapsulation: Encapsulation,
+    /// Whether the tunnels are encrypted.
+    pub encryption: Encryption,
     /// The networks with a local port, and those that share a router with one of them.
     pub networks: BTreeMap<NetworkName, Segment>,
     /// The routers of these networks.
@@ -72,8 +74,8 @@ pub struct Forwarding {
 /// An incremental update of a [`Forwarding`], after a change of endpoints or policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The new state, without FDB entries. Endpoint conditions are included only for [`Self::endpoints`]. VNIs
-    /// and the encapsulation are unchanged.
+    /// The new state, without FDB entries. Endpoint conditions are included only for [`Self::endpoints`]. VNIs,
+    /// the encapsulation and the encryption are unchanged.
     pub forwarding: Forwarding,
     /// The endpoints that were recompiled.
     pub endpoints: BTreeSet<EndpointName>,

@@ -114,6 +114,8 @@ impl Mtu {
     pub const MAX: u16 = 9150;
     /// Worst-case tunnel overhead: IPv6 40, UDP 8, VXLAN 8, inner Ethernet 14.
     pub const TUNNEL_OVERHEAD: u16 = 40 + 8 + 8 + 14;
+    /// Worst-case overhead of encryption, in addition: IPv6 40, UDP 8, WireGuard 32.
+    pub const ENCRYPTION_OVERHEAD: u16 = 40 + 8 + 32;
 
     /// The MTU in bytes.
     #[must_use]

@@ -59,6 +59,8 @@ fact_kinds! {
     Vtep: Host,
     /// [`super::fact::TunnelClaim`].
     TunnelClaim: Host,
+    /// [`super::keys::TunnelKeys`].
+    TunnelKeys: Host,
     /// [`super::edge::Drained`].
     Drained: Host,
     /// The node writes objects through etcd. The fact has no content.

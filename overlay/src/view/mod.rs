@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod edge;
 pub mod fact;
 mod fact_kind;
+pub mod keys;
 pub mod ownership;
 pub mod vni;
 pub mod workload;

@@ -149,6 +149,7 @@ fn forwarding(here: &str) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        encryption: Default::default(),
     };
     for who in ALL {
         place(&mut forwarding, here, who);

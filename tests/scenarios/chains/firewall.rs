@@ -24,13 +24,13 @@ table inet firewall {
     }
 }"#;
 
-pub(super) struct Firewall {
+pub(crate) struct Firewall {
     pub(super) netns: Netns,
 }
 
 impl Firewall {
     /// Its endpoints are `NAME-in` and `NAME-out`. The name must be unique in the lab.
-    pub(super) fn start(tenant: Tenant<'_>, name: &str, host: &str) -> Result<Self> {
+    pub(crate) fn start(tenant: Tenant<'_>, name: &str, host: &str) -> Result<Self> {
         let netns = Netns::make(tenant.lab.netns(name))?;
         sysctl(&netns.name, "ipv6/conf/default/addr_gen_mode", "1")?;
         netns.ip("link add br0 up type bridge mcast_snooping 0 nf_call_iptables 1 nf_call_ip6tables 1")?;

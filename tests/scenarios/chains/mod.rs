@@ -8,7 +8,7 @@ mod bundled;
 mod changes;
 mod connection;
 mod failures;
-mod firewall;
+pub(crate) mod firewall;
 mod hellos;
 mod refusals;
 mod site;

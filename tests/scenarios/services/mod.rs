@@ -1,11 +1,12 @@
 //! Gateways, floating IPs and load balancers, tested with curl and nginx.
 //!
-//! The topics share four labs. Every step creates its own domains, so it can also run alone.
+//! The topics share five labs. Every step creates its own domains, so it can also run alone.
 
 mod backends;
 mod balancers;
 mod capacity;
 mod connections;
+mod encryption;
 mod endings;
 mod failover;
 mod floating;
@@ -67,6 +68,10 @@ pub(crate) fn translation() -> ExitCode {
         || World::up("translation"),
         topics.into_iter().flatten().collect(),
     )
+}
+
+pub(crate) fn encryption() -> ExitCode {
+    on("encryption", || World::up("encryption"), encryption::steps())
 }
 
 pub(crate) fn observability() -> ExitCode {

@@ -88,9 +88,13 @@ pub const FLOW_GENEVE: u32 = 16;
 pub const FLOW_EDGE: u32 = 32;
 /// The packet passes the steps of chains, and leaves through `emit`.
 pub const FLOW_STEPS: u32 = 128;
+/// The domain does not require encryption. This flag and the next one grant permissions, so an omission fails closed.
+pub const FLOW_MAY_BE_CLEAR: u32 = 256;
+/// The domain does not even prefer encryption.
+pub const FLOW_UNENCRYPTED: u32 = 512;
 /// The bit position in `Flow::flags` of `Domain::chain_packet`, the functions that run for every packet.
-pub const FLOW_CHAIN_SHIFT: u32 = 8;
-const _: () = assert!((crate::CHAIN_SLOTS << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);
+pub const FLOW_CHAIN_SHIFT: u32 = 10;
+const _: () = assert!(((crate::CHAIN_SLOTS - 1) << 8 | crate::CHAIN_LENGTH).leading_zeros() >= FLOW_CHAIN_SHIFT);
 /// Only in a `Trace`: the frame was flooded.
 pub const FLOW_FLOOD: u32 = 64;
 /// Only in `MEGAFLOWS`: the checksum covers `Flow::actions`, which holds other data there.

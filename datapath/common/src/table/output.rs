@@ -4,6 +4,9 @@ use super::Address;
 
 layouts! {
     /// Value of `PEERS`, keyed by the peer's local ID: the tunnel to a host.
+    ///
+    /// Also the value of `ENCRYPTED_PEERS`, keyed by the remote address: the same tunnel inside WireGuard. Its interface
+    /// is the encrypted VXLAN device, and it has no next hop.
     Peer {
         /// Outer source address.
         local: Address,
@@ -78,7 +81,7 @@ layouts! {
         peer: u32,
         /// The egress segment.
         vni: u32,
-        /// `FLOW_*`.
+        /// `FLOW_*`, without those about encryption.
         flags: u32,
         /// 1 for a flow cache hit.
         fast: u32,
@@ -91,6 +94,8 @@ layouts! {
 
 /// `source_mac` and `next_hop_mac` are valid.
 pub const PEER_RESOLVED: u32 = 1;
+/// In `ENCRYPTED_PEERS`: the encrypted tunnel has worked, so domains that prefer encryption use it.
+pub const PEER_CONFIRMED: u32 = 2;
 /// `bpf_skb_adjust_room` supports BPF_F_ADJ_ROOM_DECAP_L3_IPV4/6 (Linux 6.3).
 pub const KERNEL_DECAP_L3: u32 = 1;
 /// Programs write `TRACE`.

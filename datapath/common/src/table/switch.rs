@@ -160,6 +160,10 @@ pub const SEGMENT_DHCP: u32 = 4;
 pub const SEGMENT_DNS: u32 = 8;
 /// The domain has a gateway or a load balancer.
 pub const SEGMENT_NAT: u32 = 16;
+/// The domain prefers or requires encryption.
+pub const SEGMENT_ENCRYPTED: u32 = 32;
+/// The domain requires encryption.
+pub const SEGMENT_ENCRYPTED_ONLY: u32 = 64;
 /// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
 

@@ -37,6 +37,7 @@ pub struct Arrival {
     pub start: u32,
     pub by_device: bool,
     pub geneve: bool,
+    pub encrypted: bool,
     /// Family and ECN bits of the outer header.
     pub v4: bool,
     pub ecn: u8,

@@ -49,6 +49,10 @@ pub static PREFIXES: LpmTrie<PrefixKey, Neighbour> = LpmTrie::with_max_entries(1
 #[map]
 pub static PEERS: Array<Peer> = Array::with_max_entries(4096, 0);
 
+/// The tunnels inside WireGuard, by remote address.
+#[map]
+pub static ENCRYPTED_PEERS: HashMap<Address, Peer> = HashMap::with_max_entries(4096, BPF_F_NO_PREALLOC);
+
 /// Who may send tunnels to us: outer source → peer number.
 #[map]
 pub static VTEPS: HashMap<Address, u32> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
@@ -313,6 +317,10 @@ pub static SCRATCH: PerCpuArray<Walk> = PerCpuArray::with_max_entries(1, 0);
 /// Which hosts we probe, and what they answered: tunnel address → nonce and answers. Written by programs, too.
 #[map]
 pub static PROBES: HashMap<Address, Probed> = HashMap::with_max_entries(PROBES_MAX, BPF_F_NO_PREALLOC);
+
+/// Like [`PROBES`], for the paths through WireGuard.
+#[map]
+pub static ENCRYPTED_PROBES: HashMap<Address, Probed> = HashMap::with_max_entries(PROBES_MAX, BPF_F_NO_PREALLOC);
 
 /// How much we answered to each host: peer number → its token bucket. Not pinned: other programs start with full ones.
 #[map]

@@ -19,7 +19,7 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::base::{entry, tail_call};
 use crate::output::encap::{self, Tunnel};
-use crate::output::{kernel, send};
+use crate::output::{encryption, kernel, send};
 
 /// Makes the MAC address a locally administered one.
 const LOCAL: u8 = 2;
@@ -45,8 +45,7 @@ pub fn enter(packet: &mut Packet, walk: &mut Walk, from: u32) -> Result<Verdict,
 /// Sends the packet to a peer. Like path probes, it uses VXLAN in every domain.
 #[inline(always)]
 pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Settings) -> Result<Verdict, Reason> {
-    walk.flow.flags = 0;
-
+    enter_domain(walk)?;
     (walk.flow.vni, walk.flow.target) = (TRANSIT_STEP, peer);
     let (detour, load) = (&walk.detour, send::load(packet, walk)?);
     let [_, a, b, c] = detour.port.vni.to_be_bytes();
@@ -63,11 +62,22 @@ pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Set
     encap::send(packet, &frame, &load, &tunnel, settings)
 }
 
+/// Reads a frame from a peer.
 #[inline(always)]
-pub fn from_tunnel(detour: &mut Detour, frame: &Ethernet) {
-    let [flags, a, b, c, ..] = mac_bytes(frame.source);
+pub fn from_tunnel(walk: &mut Walk, frame: &Ethernet) -> Result<(), Reason> {
+    let ([flags, a, b, c, ..], detour) = (mac_bytes(frame.source), &mut walk.detour);
     (detour.port.vni, detour.port.mac) = (u32::from_be_bytes([0, a, b, c]), mac_bytes(frame.destination));
     (detour.flags, detour.slot) = (flags, frame.source[2]);
+    enter_domain(walk)?;
+    encryption::check_arrival(walk)
+}
+
+/// Assigns the frame to its port's domain, which decides whether it may cross the underlay in clear.
+#[inline(always)]
+fn enter_domain(walk: &mut Walk) -> Result<(), Reason> {
+    let segment = entry::segment(walk.detour.port.vni).ok_or(Reason::ChainTransit)?;
+    (walk.owner.domain, walk.flow.flags) = (segment.domain, encryption::permissions(segment));
+    Ok(())
 }
 
 /// Delivers the packet to a local port, if a chain names that port.

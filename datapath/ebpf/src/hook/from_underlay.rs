@@ -14,7 +14,7 @@ use crate::base::walk::Walk;
 use crate::base::{address, words};
 use crate::conntrack::flow;
 use crate::output::drop::action;
-use crate::output::{decap, device, trace};
+use crate::output::{decap, device, encryption, trace};
 use crate::parse::outer::{self, Outer};
 use crate::parse::quick::{self, Quick};
 use crate::parse::tunnel;
@@ -81,6 +81,7 @@ fn ip<const V4: bool>(
     let arrival = &mut walk.arrival;
     (arrival.vni, arrival.start, arrival.by_device) = (walk.key.ingress & !FLOW_TUNNEL, start as u32, start == 0);
     (arrival.geneve, arrival.v4, arrival.ecn) = (outer.geneve, outer.v4, outer.ecn);
+    arrival.encrypted = outer.encrypted;
     (walk.ifindex, walk.flow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
     megaflow::enter(packet, walk, &quick, packet.at(start).ok()?);
     None
@@ -96,7 +97,7 @@ fn cached(
 ) -> Option<i32> {
     let entry = flow::find(walk, 0, packet.at(start).ok()?, &outer.source)?;
     let flow = &walk.flow;
-    if (flow.flags & FLOW_GENEVE != 0) != outer.geneve {
+    if (flow.flags & FLOW_GENEVE != 0) != outer.geneve || !encryption::accepts(flow, outer.encrypted) {
         return None;
     }
     if start != 0 && device::must_decapsulate(packet, settings, flow, quick.v4 == outer.v4) {

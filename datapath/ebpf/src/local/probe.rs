@@ -14,7 +14,7 @@ use super::stream;
 use crate::base::entry;
 use crate::base::fields::Owner;
 use crate::base::headers::{ETHERNET, Ethernet, Header, Ipv4, Ipv6, TUNNEL, Udp, protocol};
-use crate::base::maps::{PROBERS, PROBES, READINESS};
+use crate::base::maps::{ENCRYPTED_PROBES, PROBERS, PROBES, READINESS};
 use crate::base::owner::group;
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
@@ -220,7 +220,11 @@ fn turn6(header: &mut Ipv6) {
 /// Notes an answer to a request of ours. The first one counts; a later number is not overwritten by a late one.
 #[inline(always)]
 fn note(outer: &Outer, header: &ProbeHeader) -> Result<Verdict, Reason> {
-    let probed = PROBES.get_ptr_mut(outer.source).ok_or(Reason::ProbeUnexpected)?;
+    let probed = match outer.encrypted {
+        true => ENCRYPTED_PROBES.get_ptr_mut(outer.source),
+        false => PROBES.get_ptr_mut(outer.source),
+    };
+    let probed = probed.ok_or(Reason::ProbeUnexpected)?;
     // SAFETY: the entry is not freed before this run ends; all of it are words that are written whole.
     let probed = unsafe { &mut *probed };
     let sequence = u32::from_be(header.sequence);

@@ -18,6 +18,7 @@ use crate::base::packet::Packet;
 use crate::base::walk::{ANSWER_ECHO, ANSWER_NONE, IP_EXTENDED, IP_FRAGMENT, Walk};
 use crate::base::words::{self, copy};
 use crate::base::{address, entry};
+use crate::output::encryption;
 use crate::parse::icmp::{self, Kind};
 use crate::stage::switch::deliver_to;
 use crate::stage::{route, sanity};
@@ -63,6 +64,8 @@ pub fn classify(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         transit::enter(walk, external.domain, external.vni).ok_or(Reason::NoTranslation)?;
         if is_direct(walk) {
             on_link::learn(walk, packet.ifindex());
+        } else {
+            encryption::check_arrival(walk)?;
         }
     }
     walk.nat.inbound = true;

@@ -15,6 +15,7 @@ use crate::base::owner::{mac_bytes, station};
 use crate::base::walk::{On, Walk};
 use crate::base::words::{copy, equal};
 use crate::conntrack::connection;
+use crate::output::encryption;
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
 use crate::stage::answer;
@@ -60,6 +61,7 @@ pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
     let ((kind, vni), mac) = (transit::header(walk), Ethernet::with(walk.flow.frame, 0).source);
     let source = external(&walk.key.source, walk.ip.v4()).ok_or(Reason::GatewaySource)?;
     transit::enter(walk, source.domain, vni).ok_or(Reason::GatewaySource)?;
+    encryption::check_arrival(walk)?;
     walk.source_mac = mac;
     walk.depends(On::Destination, slot::station(vni, mac_bytes(mac)));
     if station(vni, mac).is_none_or(|sender| sender.peer != walk.arrival.host) {

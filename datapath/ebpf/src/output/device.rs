@@ -18,6 +18,7 @@ use super::encap::TTL;
 use super::kernel;
 use crate::base::address;
 use crate::base::headers::{ETHERNET, Ethernet, protocol};
+use crate::base::maps::ENCRYPTED_PEERS;
 use crate::base::packet::Packet;
 use crate::parse::outer::Outer;
 
@@ -40,7 +41,8 @@ const CHECK_SEGMENTS: u64 = 1;
 pub fn outer(packet: &mut Packet, settings: &Settings) -> Result<(Outer, u32), Reason> {
     let device = packet.ifindex();
     let geneve = device == settings.geneve_device;
-    if device == 0 || !geneve && device != settings.vxlan_device {
+    let encrypted = !geneve && device != settings.vxlan_device;
+    if device == 0 {
         return Err(Reason::UnknownPort);
     }
     let mut key = empty();
@@ -51,7 +53,10 @@ pub fn outer(packet: &mut Packet, settings: &Settings) -> Result<(Outer, u32), R
     };
     let (source, local) = ends(&key, v4);
     let ours = if v4 { &settings.ipv4 } else { &settings.ipv6 };
-    if !address::same(&local, ours) {
+    if encrypted {
+        // Its namespace has no address but this host's published ones.
+        encrypted_peer(packet, &source)?;
+    } else if !address::same(&local, ours) {
         return Err(Reason::OtherAddress);
     }
     if geneve {
@@ -66,8 +71,18 @@ pub fn outer(packet: &mut Packet, settings: &Settings) -> Result<(Outer, u32), R
         room: 0,
         sound: true,
         geneve,
+        encrypted,
     };
     Ok((outer, key.tunnel_id))
+}
+
+/// The encrypted tunnel from `source`, if the packet came in by its device.
+#[inline(always)]
+pub fn encrypted_peer(packet: &Packet, source: &Address) -> Result<&'static Peer, Reason> {
+    // SAFETY: the entry stays readable during this run, and all entries have the same device or none.
+    let peer = unsafe { ENCRYPTED_PEERS.get(source) };
+    peer.filter(|it| it.ifindex == packet.ifindex())
+        .ok_or(Reason::UnknownPort)
 }
 
 /// Whether a device has to take a packet out of its tunnel. Without the kernel's help a super-packet keeps the marks of a
@@ -171,6 +186,13 @@ pub fn send(packet: &mut Packet, peer: &Peer, frame: &Ethernet, vni: u32, device
     packet.linear(ETHERNET)?;
     *packet.at_mut::<Ethernet>(0)? = *frame;
     through(packet, &peer.local, &peer.remote, vni, device)
+}
+
+/// Sends a frame to an entry of `ENCRYPTED_PEERS`.
+#[inline(never)]
+pub fn send_encrypted(packet: &mut Packet, peer: &Peer, frame: &Ethernet, vni: u32) -> Result<(), Reason> {
+    *packet.at_mut::<Ethernet>(0)? = *frame;
+    through(packet, &peer.local, &peer.remote, vni, peer.ifindex)
 }
 
 /// Sends a frame through a tunnel by a device.

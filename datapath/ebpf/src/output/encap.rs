@@ -9,7 +9,7 @@
 use datapath_common::checksum::folded;
 use datapath_common::{FLOW_GENEVE, Flow, PEER_RESOLVED, Peer, Reason, Settings};
 
-use super::{device, kernel};
+use super::{device, encryption, kernel};
 use crate::base::address;
 use crate::base::fields::Load;
 use crate::base::headers::{
@@ -38,6 +38,8 @@ pub struct Tunnel {
     pub peer: &'static Peer,
     /// Bytes of the outer IP header.
     pub outer: usize,
+    /// `peer` is an entry of `ENCRYPTED_PEERS`, whose device adds the headers.
+    pub encrypted: bool,
     /// First word behind the UDP header, in network order.
     start: u32,
     vni: u32,
@@ -53,10 +55,7 @@ impl Tunnel {
     /// The tunnel to a host, for frames that are without their Ethernet headers no longer than this.
     #[inline(always)]
     pub fn to(host: u32, flow: &Flow, longest: usize) -> Result<Self, Reason> {
-        let peer = PEERS.get(host).ok_or(Reason::NoRoute)?;
-        if peer.ifindex == 0 {
-            return Err(Reason::NoRoute);
-        }
+        let (peer, encrypted) = peer(host, flow)?;
         let outer = outer(peer);
         if longest + TUNNEL + outer > peer.mtu as usize {
             return Err(Reason::Mtu);
@@ -65,9 +64,21 @@ impl Tunnel {
         Ok(Self {
             peer,
             outer,
+            encrypted,
             start: if geneve { GENEVE_ETHERNET } else { VNI_VALID },
             vni: flow.vni,
         })
+    }
+}
+
+/// The peer through which the flow reaches a host, and whether that is the encrypted one.
+#[inline(always)]
+pub fn peer(host: u32, flow: &Flow) -> Result<(&'static Peer, bool), Reason> {
+    let clear = PEERS.get(host).ok_or(Reason::NoRoute)?;
+    match encryption::tunnel(clear, flow)? {
+        Some(encrypted) => Ok((encrypted, true)),
+        None if clear.ifindex == 0 => Err(Reason::NoRoute),
+        None => Ok((clear, false)),
     }
 }
 
@@ -95,9 +106,9 @@ fn outer(peer: &Peer) -> usize {
 /// The longest IP packet that fits a flow's tunnel.
 #[inline(always)]
 pub fn room(flow: &Flow) -> u32 {
-    match PEERS.get(flow.target) {
-        Some(peer) => peer.mtu.saturating_sub((TUNNEL + outer(peer)) as u32),
-        None => 0,
+    match peer(flow.target, flow) {
+        Ok((peer, _)) => peer.mtu.saturating_sub((TUNNEL + outer(peer)) as u32),
+        Err(_) => 0,
     }
 }
 
@@ -110,6 +121,9 @@ pub fn send(
     tunnel: &Tunnel,
     settings: &Settings,
 ) -> Result<Verdict, Reason> {
+    if tunnel.encrypted {
+        return device::send_encrypted(packet, tunnel.peer, frame, tunnel.vni).map(|()| Verdict::Redirect);
+    }
     let (port, device) = if tunnel.start == GENEVE_ETHERNET {
         (settings.geneve_port as u16, settings.geneve_device)
     } else {

@@ -5,6 +5,7 @@ pub(crate) mod deliver;
 pub(crate) mod device;
 pub(crate) mod drop;
 pub(crate) mod encap;
+pub(crate) mod encryption;
 pub(crate) mod kernel;
 pub(crate) mod rewrite;
 pub(crate) mod sample;

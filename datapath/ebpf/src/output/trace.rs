@@ -3,6 +3,7 @@
 use datapath_common::observe::OBSERVE_TRACE;
 use datapath_common::{FLOW_FLOOD, Flow, KERNEL_TRACE, Settings, Trace};
 
+use super::encryption::PERMISSIONS;
 use super::sample;
 use crate::base::fields::Owner;
 use crate::base::maps::{SETTINGS, TRACE};
@@ -75,7 +76,7 @@ fn follows(settings: &Settings, flow: &Flow, egress: u32, peer: u32, fast: bool)
             egress,
             peer,
             vni: flow.vni,
-            flags: flow.flags,
+            flags: flow.flags & !PERMISSIONS,
             fast: fast.into(),
             ..BLANK
         });
@@ -92,7 +93,7 @@ pub fn flooded(settings: &Settings, walk: &Walk) {
             domain: walk.owner.domain,
             endpoint: walk.owner.endpoint,
             vni: walk.flow.vni,
-            flags: walk.flow.flags | FLOW_FLOOD,
+            flags: walk.flow.flags & !PERMISSIONS | FLOW_FLOOD,
             copies: walk.flood.copies,
             ..BLANK
         });

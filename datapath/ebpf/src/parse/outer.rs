@@ -30,6 +30,8 @@ pub struct Outer {
     pub sound: bool,
     /// Whether it came to the port of Geneve, not VXLAN.
     pub geneve: bool,
+    /// Whether WireGuard decrypted it.
+    pub encrypted: bool,
 }
 
 /// The outer header, if the packet is UDP to our tunnel address and one of our ports; all else is somebody else's business.
@@ -91,6 +93,7 @@ fn plain_ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         room: usize::from(u16::from_be(header.total_length)).saturating_sub(size_of::<Ipv4>()),
         sound: true,
         geneve: false,
+        encrypted: false,
     })
 }
 
@@ -119,6 +122,7 @@ fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         room: total.saturating_sub(length),
         sound,
         geneve: false,
+        encrypted: false,
     })
 }
 
@@ -144,6 +148,7 @@ fn ipv6(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         room: usize::from(u16::from_be(header.payload_length)),
         sound: header.hop_limit != 0 && !address::pretends(&source),
         geneve: false,
+        encrypted: false,
     })
 }
 

@@ -91,7 +91,7 @@ fn classify(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         MARK => marked(packet, walk, &frame).ok_or(Reason::ChainTransit)?,
         TUNNEL => {
             walk.detour.peer = walk.arrival.host;
-            transit::from_tunnel(&mut walk.detour, &frame);
+            transit::from_tunnel(walk, &frame)?;
         }
         _ => transit::from_port(&mut walk.detour, &frame)?,
     }

@@ -124,8 +124,8 @@ fn one(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict,
     }
     let tunnel = Tunnel::to(flow.target, flow, walk.flood.longest as usize)?;
     trace::tunnels(settings, flow, tunnel.peer.ifindex, false);
-    if let Some((peer, device)) = by_device(walk, settings, flow.target) {
-        return lead(packet, peer, flow.vni).and_then(|()| kernel::redirect(device));
+    if let Some(device) = device_for(tunnel.peer, tunnel.encrypted, walk, settings) {
+        return lead(packet, tunnel.peer, flow.vni).and_then(|()| kernel::redirect(device));
     }
     let inner = packet.len() as usize;
     let v4 = tunnel.outer == size_of::<Ipv4>();
@@ -237,14 +237,21 @@ fn receives(walk: &mut Walk, member: &FloodTarget) -> bool {
     policy::ask(walk, rule_port(walk), false, asked) == Opinion::Allowed
 }
 
-/// The peer and the tunnel device, if only the kernel can address its next hop, as on a VPN interface without Ethernet headers.
+/// The tunnel device for a peer that is encrypted, or whose next hop only the kernel can address, as on a VPN interface
+/// without Ethernet headers.
+#[inline(always)]
+fn device_for(peer: &Peer, encrypted: bool, walk: &Walk, settings: &Settings) -> Option<u32> {
+    if encrypted {
+        return Some(peer.ifindex);
+    }
+    Some(device::of(&walk.flow, settings)).filter(|device| *device != 0 && peer.flags & PEER_RESOLVED == 0)
+}
+
+/// A host's peer and its tunnel device, if it needs one.
 #[inline(always)]
 fn by_device(walk: &Walk, settings: &Settings, host: u32) -> Option<(&'static Peer, u32)> {
-    let device = device::of(&walk.flow, settings);
-    PEERS
-        .get(host)
-        .filter(|it| device != 0 && it.ifindex != 0 && it.flags & PEER_RESOLVED == 0)
-        .map(|peer| (peer, device))
+    let (peer, encrypted) = encap::peer(host, &walk.flow).ok()?;
+    Some((peer, device_for(peer, encrypted, walk, settings)?))
 }
 
 /// A copy for such a peer.
@@ -298,7 +305,7 @@ fn send_copy<const V4: bool>(copying: &mut Copying, walk: &Walk, host: u32) -> R
     // SAFETY: an entry of an array, which is there as long as the map.
     let settings = unsafe { &*copying.settings };
     let mut tunnel = Tunnel::to(host, &walk.flow, walk.flood.longest as usize)?;
-    if tunnel.peer.flags & PEER_RESOLVED == 0 {
+    if tunnel.encrypted || tunnel.peer.flags & PEER_RESOLVED == 0 {
         return Err(Reason::NoRoute);
     }
     tunnel.outer = if V4 { size_of::<Ipv4>() } else { size_of::<Ipv6>() };

@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_GENEVE, FLOW_TUNNEL, HERE, Reason, SEGMENT_GENEVE, SLOT_FORWARD, Segment, slot};
+use datapath_common::{FLOW_TUNNEL, HERE, Reason, SEGMENT_GENEVE, SLOT_FORWARD, Segment, slot};
 
 use super::finish::finish;
 use crate::base::fields::FRAME_OFFSET_MAX;
@@ -14,12 +14,12 @@ use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{On, Walk};
 use crate::base::{entry, tail_call};
 use crate::local::{arp, nd};
-use crate::output::device;
+use crate::output::{device, encryption};
 use crate::parse::icmp::{self, NEIGHBOUR_ADVERTISEMENT, NEIGHBOUR_SOLICITATION};
 use crate::parse::{ip, transport};
 use crate::stage::group::{self, reserved, tagged};
 use crate::stage::martian::nameless;
-use crate::stage::switch::{destination, routed};
+use crate::stage::switch::{destination, routed, segment_of};
 use crate::stage::{origin, server};
 
 /// Called by `vtep`.
@@ -93,10 +93,8 @@ fn segment(walk: &mut Walk, vni: u32) -> Result<&'static Segment, Reason> {
     walk.key.ingress = vni | FLOW_TUNNEL;
     walk.flow.domain = segment.domain;
     walk.flow.vni = vni;
-    walk.flow.mtu = segment.mtu;
-    if walk.arrival.geneve {
-        walk.flow.flags |= FLOW_GENEVE;
-    }
+    segment_of(walk, segment);
+    encryption::check_arrival(walk)?;
     Ok(segment)
 }
 

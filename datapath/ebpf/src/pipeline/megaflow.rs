@@ -25,9 +25,9 @@ use crate::base::{address, entry, tail_call};
 use crate::conntrack::{flow, limit, quota, seal, tracking};
 use crate::local::punt;
 use crate::nat::{balance, entries};
-use crate::output::device;
 use crate::output::drop::action;
 use crate::output::encap::Tunnel;
+use crate::output::{device, encryption};
 use crate::parse::quick::Quick;
 use crate::parse::transport;
 
@@ -154,6 +154,7 @@ fn prepare_output(packet: &Packet, walk: &mut Walk) -> Option<()> {
     let start = if walk.tunnelled() { arrival.start } else { 0 };
     if walk.tunnelled() {
         if (flow.flags & FLOW_GENEVE != 0) != arrival.geneve
+            || !encryption::accepts(flow, arrival.encrypted)
             || start != 0 && device::must_decapsulate(packet, SETTINGS.get(0)?, flow, v4 == arrival.v4)
         {
             return None;

@@ -93,7 +93,11 @@ fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> R
 #[inline(always)]
 fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result<Verdict, Reason> {
     let (outer, vni) = device::outer(packet, settings)?;
-    let local = if outer.v4 { &settings.ipv4 } else { &settings.ipv6 };
+    let local = match (outer.encrypted && vni == PROBE_VNI, outer.v4) {
+        (true, _) => &device::encrypted_peer(packet, &outer.source)?.local,
+        (false, true) => &settings.ipv4,
+        (false, false) => &settings.ipv6,
+    };
     if vni == PROBE_VNI && address::same(&outer.source, local) {
         return probe::returned(packet, &outer);
     }
@@ -124,6 +128,7 @@ fn has_our_vni(packet: &Packet, outer: &Outer) -> bool {
 fn record(walk: &mut Walk, outer: &Outer) -> Result<u32, Reason> {
     walk.flow.outer = address::address(words::copied(&address::words(&outer.source)));
     walk.arrival.geneve = outer.geneve;
+    walk.arrival.encrypted = outer.encrypted;
     walk.arrival.v4 = outer.v4;
     walk.arrival.ecn = outer.ecn;
     walk.arrival.host = *entry::host(&walk.flow.outer).ok_or(Reason::UnknownVtep)?;

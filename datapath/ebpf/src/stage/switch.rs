@@ -9,11 +9,13 @@ use crate::base::headers::Ethernet;
 use crate::base::owner::{mac_bytes, mac_words, same, station};
 use crate::base::walk::{On, Walk};
 use crate::base::words;
+use crate::output::encryption;
 
 /// The segment it leaves in.
 #[inline(always)]
 pub fn segment_of(walk: &mut Walk, segment: &Segment) {
     walk.flow.mtu = segment.mtu;
+    walk.flow.flags = walk.flow.flags & !encryption::PERMISSIONS | encryption::permissions(segment);
     if segment.flags & SEGMENT_GENEVE != 0 {
         walk.flow.flags |= FLOW_GENEVE;
     }

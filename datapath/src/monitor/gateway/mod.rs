@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use aya::Ebpf;
 use datapath_common::gateway::{ReadinessKey, Uplink};
 use datapath_common::probe::readiness_request;
+use datapath_common::{Address, PEER_CONFIRMED, Peer};
 use overlay::fact::Vtep;
+use overlay::object::domain::Encryption;
 
 use self::election::Readiness;
 use self::neighbours::OnLinkMap;
@@ -23,7 +24,9 @@ use self::uplink::UplinkMonitor;
 use super::probe::Request;
 use super::probe::sockets::Sockets;
 use crate::bpf::maps::elements;
+use crate::encryption::ENCRYPTED_PEERS;
 use crate::error::Error;
+use crate::host::datapath::Datapath;
 use crate::lower::LocalVtep;
 use crate::sys::map_handle::MapHandle;
 use crate::sys::netlink::Netlink;
@@ -47,6 +50,8 @@ pub struct WantedUplink {
     pub next_hops: Vec<IpAddr>,
     /// The addresses to announce.
     pub addresses: BTreeSet<IpAddr>,
+    /// The strictest setting of the gateways' domains. Probes take the same tunnels as that domain's packets.
+    pub encryption: Encryption,
 }
 
 /// An uplink as this host sees it.
@@ -66,6 +71,8 @@ pub struct GatewayMonitor {
     local: LocalVtep,
     netlink: Netlink,
     sockets: Sockets,
+    encrypted_sockets: Sockets,
+    encrypted_peers: MapHandle<Address, Peer>,
     replies: MapHandle<ReadinessKey, u32>,
     installed: MapHandle<u64, Uplink>,
     on_link: OnLinkMap,
@@ -74,11 +81,14 @@ pub struct GatewayMonitor {
 }
 
 impl GatewayMonitor {
-    pub(crate) fn open(ebpf: &Ebpf, local: LocalVtep) -> Result<Self, Error> {
+    pub(crate) fn open(datapath: &Datapath) -> Result<Self, Error> {
+        let ebpf = &datapath.stubs.ebpf;
         Ok(Self {
-            local,
+            local: datapath.local,
             netlink: Netlink::connect()?,
             sockets: Sockets::default(),
+            encrypted_sockets: Sockets::encrypted(datapath.encryption.namespace.clone()),
+            encrypted_peers: elements(ebpf, ENCRYPTED_PEERS)?,
             replies: elements(ebpf, "READINESS")?,
             installed: elements(ebpf, "UPLINKS")?,
             on_link: elements(ebpf, "ON_LINK")?,
@@ -110,8 +120,16 @@ impl GatewayMonitor {
                     size: 0,
                     lane: self.rounds,
                 };
+                let peer = self.encrypted_peers.get(&address(ends.1)).ok().flatten();
+                let sockets = match wanted
+                    .encryption
+                    .applies(peer.is_some_and(|it| it.flags & PEER_CONFIRMED != 0))
+                {
+                    true => &mut self.encrypted_sockets,
+                    false => &mut self.sockets,
+                };
                 // A probe that cannot be sent counts as lost.
-                let _ = self.sockets.send(&request, self.local.port, &readiness_request(id));
+                let _ = sockets.send(&request, self.local.port, &readiness_request(id));
                 let readiness = Readiness::decode(reply(address(ends.1))?);
                 Some(match wanted.stopped.contains(&position) {
                     true => readiness.without_daemon(),

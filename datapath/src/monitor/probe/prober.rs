@@ -12,6 +12,7 @@ use membership::id::NodeId;
 use nix::sys::time::TimeValLike as _;
 use nix::time::{ClockId, clock_gettime};
 use overlay::fact::Vtep;
+use overlay::name::Mtu;
 use tracing::{info, warn};
 
 use super::busy::BusyPeers;
@@ -23,6 +24,7 @@ use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::PROBES;
 use crate::config::Config;
 use crate::error::Error;
+use crate::host::datapath::Datapath;
 use crate::lower::LocalVtep;
 use crate::table::tables::address;
 
@@ -33,6 +35,8 @@ pub struct Prober {
     sockets: Sockets,
     probed: HashMap<MapData, Address, Probed>,
     local: LocalVtep,
+    /// The bytes that are added to a probe on its way to the underlay.
+    overhead: u16,
     /// The remote tunnel address of each host.
     remotes: BTreeMap<NodeId, IpAddr>,
     /// Whether the last round was sent without local errors.
@@ -50,8 +54,39 @@ impl fmt::Debug for Prober {
 impl Prober {
     /// Opens the maps that [`crate::Datapath::open`] pinned. Nothing is probed until [`Self::set_hosts`] is called.
     pub fn open(config: &Config) -> Result<Self, Error> {
-        let pins = Pins::new(&config.bpffs, config.node);
-        let map = MapData::from_pin(pins.map(PROBES)).and_then(Map::from_map_data);
+        let local = LocalVtep {
+            ipv4: config.ipv4,
+            ipv6: config.ipv6,
+            port: config.port,
+            geneve_port: config.geneve_port,
+            strict_vxlan: config.strict_vxlan,
+        };
+        Self::new(
+            &Pins::new(&config.bpffs, config.node),
+            PROBES,
+            local,
+            Sockets::default(),
+            0,
+        )
+    }
+
+    /// Like [`Self::open`], for the paths through WireGuard. The path MTU includes its overhead.
+    pub fn open_encrypted(datapath: &Datapath) -> Result<Self, Error> {
+        let (pins, sockets) = (
+            &datapath.stubs.pins,
+            Sockets::encrypted(datapath.encryption.namespace.clone()),
+        );
+        Self::new(
+            pins,
+            "ENCRYPTED_PROBES",
+            datapath.local,
+            sockets,
+            Mtu::ENCRYPTION_OVERHEAD,
+        )
+    }
+
+    fn new(pins: &Pins, replies: &str, local: LocalVtep, sockets: Sockets, overhead: u16) -> Result<Self, Error> {
+        let map = MapData::from_pin(pins.map(replies)).and_then(Map::from_map_data);
         let mut probed: HashMap<MapData, Address, Probed> =
             map.and_then(HashMap::try_from).map_err(Error::map("open", PROBES))?;
         // Discard the entries of an earlier run.
@@ -61,16 +96,11 @@ impl Prober {
         }
         Ok(Self {
             rounds: Rounds::default(),
-            busy: BusyPeers::open(&pins)?,
-            sockets: Sockets::default(),
+            busy: BusyPeers::open(pins)?,
+            sockets,
             probed,
-            local: LocalVtep {
-                ipv4: config.ipv4,
-                ipv6: config.ipv6,
-                port: config.port,
-                geneve_port: config.geneve_port,
-                strict_vxlan: config.strict_vxlan,
-            },
+            local,
+            overhead,
             remotes: BTreeMap::new(),
             can_send: true,
         })
@@ -80,7 +110,7 @@ impl Prober {
     pub fn set_hosts(&mut self, hosts: &BTreeMap<NodeId, Vtep>) -> Result<(), Error> {
         let tunnels = hosts.iter().filter_map(|(node, vtep)| {
             let ends = self.local.tunnel(vtep)?;
-            let mtu = vtep.underlay_mtu;
+            let mtu = vtep.underlay_mtu.saturating_sub(self.overhead);
             Some((*node, Target { ends, mtu }))
         });
         let tunnels: BTreeMap<NodeId, Target> = tunnels.collect();
@@ -128,8 +158,12 @@ impl Prober {
     pub fn paths(&self) -> BTreeMap<NodeId, PathState> {
         let states = self.rounds.states();
         let known = self.remotes.iter();
+        let outer = |state: &PathState| PathState {
+            mtu: state.mtu.map(|mtu| mtu + self.overhead),
+            ..*state
+        };
         known
-            .filter_map(|(node, remote)| Some((*node, *states.get(remote)?)))
+            .filter_map(|(node, remote)| Some((*node, outer(states.get(remote)?))))
             .collect()
     }
 

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
+use std::sync::{Arc, OnceLock};
 
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::{Request, SendError};
+use crate::sys::netns::Namespace;
 
 /// Number of sockets per local address. Each has its own source port, so that probes take several ECMP paths.
 const LANES: u64 = 4;
@@ -25,12 +27,22 @@ const BUFFER: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Sockets {
     open: BTreeMap<(IpAddr, u64), UdpSocket>,
+    /// The namespace of the encrypted tunnels, if the probes are for those.
+    encrypted: Option<Arc<OnceLock<Namespace>>>,
 }
 
 impl Sockets {
+    /// Sockets whose probes pass through WireGuard.
+    pub(crate) fn encrypted(namespace: Arc<OnceLock<Namespace>>) -> Self {
+        Self {
+            open: BTreeMap::new(),
+            encrypted: Some(namespace),
+        }
+    }
+
     /// Sends a probe's payload to the peer's tunnel port.
     pub(crate) fn send(&mut self, request: &Request, port: u16, payload: &[u8]) -> Result<(), (SendError, io::Error)> {
-        let socket = self.of(request).map_err(|error| (SendError::Local, error))?;
+        let socket = self.of(request).map_err(|error| (classify(&error), error))?;
         match socket.send_to(payload, SocketAddr::new(request.ends.1, port)) {
             Ok(_) => Ok(()),
             Err(error) => Err((classify(&error), error)),
@@ -42,10 +54,25 @@ impl Sockets {
         match self.open.entry((request.ends.0, lane)) {
             Entry::Occupied(socket) => Ok(socket.into_mut()),
             Entry::Vacant(place) => {
-                let socket = open(request.ends.0, request.nonce.rotate_left(16 * lane as u32))?;
+                let (local, random) = (request.ends.0, request.nonce.rotate_left(16 * lane as u32));
+                let socket = match self.encrypted.as_ref().map(|it| it.get()) {
+                    None => open(local, random)?,
+                    Some(None) => return Err(io::Error::from_raw_os_error(libc::ENETUNREACH)),
+                    // Behind NAT, the namespace has the published address instead of the local one.
+                    Some(Some(namespace)) => namespace
+                        .call(|| open(unspecified(local), random))
+                        .map_err(io::Error::other)??,
+                };
                 Ok(place.insert(socket))
             }
         }
+    }
+}
+
+fn unspecified(like: IpAddr) -> IpAddr {
+    match like {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 

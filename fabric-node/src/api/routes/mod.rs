@@ -5,6 +5,7 @@ pub(crate) mod anchors;
 pub(crate) mod backup;
 pub(crate) mod ca;
 pub(crate) mod conflicts;
+mod encryption;
 pub(crate) mod functions;
 pub(crate) mod history;
 mod limits;
@@ -86,6 +87,8 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/quarantine/{domain}", delete_of(quarantine::release))
         .route("/v1/cluster/upgrade", get(upgrade::show))
         .route("/v1/cluster/upgrade/finish", post(upgrade::finish))
+        .route("/v1/encryption", get(encryption::show))
+        .route("/v1/encryption/rotate", post(encryption::rotate))
         .route("/v1/tokens", post(token))
         .route("/v1/users", get(users::list).post(user))
         .route("/v1/users/{name}", delete_of(users::revoke))

@@ -5,7 +5,9 @@ use utoipa::openapi::security::{SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, Ref, Required, ResponseBuilder};
 use utoipa::{OpenApi, PartialSchema as _};
 
-use super::{anchors, backup, ca, conflicts, functions, history, nodes, observe, quarantine, upgrade, users};
+use super::{
+    anchors, backup, ca, conflicts, encryption, functions, history, nodes, observe, quarantine, upgrade, users,
+};
 use crate::api::routes;
 use crate::api::types::kinds;
 
@@ -55,6 +57,8 @@ use crate::api::types::kinds;
         quarantine::release,
         upgrade::show,
         upgrade::finish,
+        encryption::show,
+        encryption::rotate,
         routes::token,
         routes::user,
         users::list,

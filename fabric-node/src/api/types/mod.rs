@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::access::*;
+use self::encryption::{EncryptionStatus, PeerEncryption};
 pub use self::object::*;
 
 mod access;
@@ -17,6 +18,7 @@ pub mod ca;
 pub mod chain;
 pub mod changes;
 pub mod edge;
+pub mod encryption;
 pub mod error;
 pub mod kinds;
 pub mod moment;
@@ -51,6 +53,9 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// Counters since the daemon started, by name.
     pub counters: BTreeMap<String, u64>,
+    /// Encryption on this node; absent unless it uses encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionStatus>,
 }
 
 /// The responding node.
@@ -312,7 +317,7 @@ pub struct Peer {
     /// The smoothed round-trip time in microseconds, from probes if the path is up and otherwise from the connection
     /// between the daemons. Null if neither is available.
     pub rtt_us: Option<u64>,
-    /// Whether the path between the tunnel ends is up.
+    /// Whether the path between the tunnel ends is up. It is the encrypted path if all shared domains require that.
     pub path: Path,
     /// Percent of the last 64 probes that were lost, rounded up; null if none were sent.
     pub loss_percent: Option<u8>,
@@ -320,6 +325,9 @@ pub struct Peer {
     pub path_mtu: Option<u16>,
     /// Seconds until its last known certificate expires; 0 if it has expired, null if it cannot be read.
     pub certificate_left_s: Option<u64>,
+    /// The state of the encrypted tunnel to it; null unless this node uses encryption.
+    #[serde(default)]
+    pub encryption: Option<PeerEncryption>,
 }
 
 /// A node's liveness, as seen by another node.

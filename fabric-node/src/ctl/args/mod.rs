@@ -5,6 +5,7 @@ mod anchor;
 mod ca;
 mod changes;
 mod cluster;
+mod encryption;
 mod node;
 mod objects;
 mod observe;
@@ -30,6 +31,7 @@ pub use self::changes::{
     BackupArgs, ConflictsArgs, ConflictsCommand, DiffArgs, HistoryArgs, ResolveArgs, RollbackArgs,
 };
 pub use self::cluster::ClusterCommand;
+pub use self::encryption::{EncryptionCommand, EncryptionWait};
 pub use self::node::NodeCommand;
 pub use self::objects::{CompareArgs, DeleteManyArgs, ListArgs};
 pub use self::observe::{CaptureArgs, FlowsArgs, TraceArgs};
@@ -251,6 +253,10 @@ appears only once it is complete and verified. It contains no keys, history or h
     /// Manage the cluster version
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterCommand),
+
+    /// Show the encrypted tunnels between hosts, and rotate their keys
+    #[command(subcommand, arg_required_else_help = true)]
+    Encryption(EncryptionCommand),
 
     /// Create join tokens
     #[command(subcommand, arg_required_else_help = true)]

@@ -10,9 +10,10 @@ use crate::exit::Exit;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Alarms that mean this node cannot forward or accept changes. The others are advisory, or concern other nodes or etcd.
-const BLOCKING_ALARMS: [&str; 8] = [
+const BLOCKING_ALARMS: [&str; 9] = [
     "certificate-expired",
     "clock-off",
+    "encryption-failed",
     "node-removed",
     "not-programmed",
     "store-failed",

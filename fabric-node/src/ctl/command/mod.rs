@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod ca;
 pub(crate) mod cluster;
 mod console;
+mod encryption;
 mod explain;
 pub(crate) mod files;
 pub(crate) mod health;

@@ -13,7 +13,7 @@ use membership::id::Label;
 use overlay::object::Kind;
 
 use super::user::{self, Created};
-use super::{anchor, backup, ca, cluster, console, explain, health, package, pages, watch};
+use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, watch};
 use crate::api::types::chain::Push;
 use crate::api::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
@@ -183,6 +183,10 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         Command::Cluster(command) => {
             let answer = cluster::run(&session.client, command).await?;
             session.show(&answer, cluster::table)
+        }
+        Command::Encryption(command) => {
+            let answer = encryption::run(&session.client, command).await?;
+            session.show(&answer, encryption::table)
         }
         Command::Token(TokenCommand::Create { uses, ttl }) => {
             let answer: Token = session

@@ -12,15 +12,12 @@ use crate::config::Config;
 
 pub(super) async fn check(config: &Config) -> Vec<(&'static str, Outcome)> {
     let node = membership::service::node_of(&config.node.data).ok();
-    let geneve = match tunnel(config.underlay.geneve_port, "underlay.geneve_port", node).await {
-        // Only domains with `encapsulation: geneve` need it.
-        Outcome::Failed(message) => Outcome::Warning(message),
-        other => other,
-    };
+    let geneve = optional(tunnel(config.underlay.geneve_port, "underlay.geneve_port", node).await);
     let mut outcomes = vec![
         ("mesh port", socket("udp", config.mesh.listen.0, "mesh.listen", node)),
         ("VXLAN port", tunnel(config.underlay.port, "underlay.port", node).await),
         ("Geneve port", geneve),
+        ("WireGuard ports", optional(wireguard(config, node).await)),
     ];
     outcomes.extend(
         config
@@ -29,6 +26,38 @@ pub(super) async fn check(config: &Config) -> Vec<(&'static str, Outcome)> {
             .map(|address| ("API port", socket("tcp", address.0, "api.https", node))),
     );
     outcomes
+}
+
+/// For a port that only some domains need.
+fn optional(outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Failed(message) => Outcome::Warning(message),
+        other => other,
+    }
+}
+
+async fn wireguard(config: &Config, node: Option<NodeId>) -> Outcome {
+    let ports @ [first, second] = [config.encryption.port, config.encryption.port + 1];
+    let others = [
+        config.mesh.listen.0.port(),
+        config.underlay.port,
+        config.underlay.geneve_port,
+    ];
+    if let Some(port) = ports.iter().find(|it| others.contains(it)) {
+        return Outcome::Failed(format!(
+            "{port}/udp is also the port of the mesh or a tunnel: change encryption.port"
+        ));
+    }
+    if let Some(node) = node
+        && preflight::has_encryption(node).await.unwrap_or_default()
+    {
+        return Outcome::Ok(format!("{first}/udp and {second}/udp are in use by this node"));
+    }
+    let mut outcomes = ports
+        .into_iter()
+        .map(|it| socket("udp", (Ipv4Addr::UNSPECIFIED, it).into(), "encryption.port", None));
+    let failed = outcomes.find(|it| matches!(it, Outcome::Failed(_)));
+    failed.unwrap_or_else(|| Outcome::Ok(format!("{first}/udp and {second}/udp are free")))
 }
 
 async fn tunnel(port: u16, key: &str, node: Option<NodeId>) -> Outcome {

@@ -15,6 +15,7 @@ use super::request::{admitted, title};
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::display;
+use crate::encryption::warning::lowered_mtus;
 use crate::objects::store::ObjectStore;
 use crate::objects::{delete, read, version};
 
@@ -165,6 +166,9 @@ impl Plan {
             hazards::of(&self.before, &self.changes)
                 .into_iter()
                 .chain(hazards::released_ports(&self.before, &self.changes, &self.pruned))
+                .chain(lowered_mtus(&self.before, &self.changes, || {
+                    store.views.read(domain).view
+                }))
                 .map(|it| format!("domain {domain}: {it}")),
         );
         if self.order.fenced && !self.before.endpoints.is_empty() {

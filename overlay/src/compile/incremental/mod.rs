@@ -72,6 +72,7 @@ impl IncrementalState {
                 domain: forwarding.domain.clone(),
                 default_policy: forwarding.default_policy,
                 encapsulation: forwarding.encapsulation,
+                encryption: forwarding.encryption,
                 connection_quota: forwarding.connection_quota,
                 networks: forwarding.networks.clone(),
                 routers: forwarding.routers.clone(),

@@ -10,6 +10,7 @@ use crate::function::Signer;
 use crate::object::SpecError;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::types::name::Mtu;
 
 /// The action for traffic that matches no policy rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
@@ -33,6 +34,38 @@ pub enum Encapsulation {
     Geneve,
 }
 
+/// Whether traffic between hosts is encrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Encryption {
+    /// Send in clear.
+    #[default]
+    None,
+    /// Encrypt to each host once that has worked, and accept clear packets too. This converts a running domain.
+    Preferred,
+    /// Drop what cannot be encrypted, and what arrives in clear.
+    Required,
+}
+
+impl Encryption {
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
+    }
+
+    /// Whether packets for a host are encrypted. It is `confirmed` if an encrypted tunnel to it has worked.
+    #[must_use]
+    pub fn applies(self, confirmed: bool) -> bool {
+        self == Self::Required || self == Self::Preferred && confirmed
+    }
+
+    /// The bytes that it reserves in each underlay packet.
+    #[must_use]
+    pub fn overhead(self) -> u16 {
+        if self.is_none() { 0 } else { Mtu::ENCRYPTION_OVERHEAD }
+    }
+}
+
 /// An isolated tenant with its own networks, endpoints and policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
@@ -51,6 +84,9 @@ pub struct DomainSpec {
     /// Limits on what the domain may use. Only an admin may change them.
     #[serde(skip_serializing_if = "Quota::is_empty")]
     pub quota: Quota,
+    /// Whether traffic between hosts is encrypted; none if unset. Only an admin may change it.
+    #[serde(skip_serializing_if = "Encryption::is_none")]
+    pub encryption: Encryption,
 }
 
 impl Definition for DomainSpec {
@@ -60,9 +96,11 @@ impl Definition for DomainSpec {
         Field::new(3, "encapsulation"),
         Field::new(4, "trustedSigners").since(6),
         Field::new(5, "quota").since(7),
+        Field::new(6, "encryption").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),
+        ("ENCRYPTION", Cell::Spec("encryption")),
         ("DESCRIPTION", Cell::Spec("description")),
     ];
 }

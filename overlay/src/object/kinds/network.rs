@@ -36,7 +36,7 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub vni: Option<Vni>,
-    /// The MTU; if unset, the smallest underlay MTU of all hosts minus 70.
+    /// The MTU; if unset, the smallest underlay MTU of all hosts minus 70, or minus 150 with encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub mtu: Option<Mtu>,

@@ -100,6 +100,7 @@ pub(crate) fn peers(peers: &[Peer]) -> String {
         ];
         row.extend(path_cells(peer));
         row.push(peer.certificate_left_s.map_or(NONE.to_owned(), time_left));
+        row.push(encryption_cell(peer));
         row
     };
     let header = [
@@ -112,8 +113,13 @@ pub(crate) fn peers(peers: &[Peer]) -> String {
         "LOSS",
         "MTU",
         "CERTIFICATE",
+        "ENCRYPTION",
     ];
     grid(&header, peers.iter().map(row))
+}
+
+fn encryption_cell(peer: &Peer) -> String {
+    peer.encryption.map_or(NONE, |it| it.as_str()).to_owned()
 }
 
 /// The cells for a peer's path state, round-trip time, loss and MTU.

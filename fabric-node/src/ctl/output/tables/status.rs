@@ -1,6 +1,7 @@
 //! Formats the output of `fabricctl status`.
 
-use super::{NONE, fields, grid, joined, lost, or_none, path_cells, section};
+use super::{NONE, encryption_cell, fields, grid, joined, lost, or_none, path_cells, section};
+use crate::api::types::encryption::EncryptionStatus;
 use crate::api::types::{Audit, Condition, Connections, Device, Direction, Peer, PeerCounts, SelfTest, Status};
 use crate::ctl::output::expiry::time_left;
 
@@ -42,6 +43,9 @@ pub(crate) fn status(status: &Status) -> String {
         ("Self-test", self_test(&status.datapath.self_test)),
         ("Traffic", traffic(&status.datapath.connections)),
     ]);
+    if let Some(it) = &status.encryption {
+        text += &fields(&[("Encryption", encryption(it, peers.live + peers.suspect + peers.dead))]);
+    }
     let lost = status.lost_peers.iter().map(lost);
     text += &section("Lost peers", &grid(&["NAME", "STATE", "PATH", "WHAT"], lost));
     text += &section("Paths", &paths(status));
@@ -66,14 +70,31 @@ pub(crate) fn status(status: &Status) -> String {
 fn paths(status: &Status) -> String {
     let row = |peer: &Peer| {
         let name = [peer.name.clone()].into_iter();
-        name.chain(path_cells(peer)).collect()
+        name.chain(path_cells(peer)).chain([encryption_cell(peer)]).collect()
     };
-    let text = grid(&["NAME", "PATH", "RTT", "LOSS", "MTU"], status.paths.iter().map(row));
+    let text = grid(
+        &["NAME", "PATH", "RTT", "LOSS", "MTU", "ENCRYPTION"],
+        status.paths.iter().map(row),
+    );
     let PeerCounts { live, suspect, dead } = status.peers;
     match (live + suspect + dead).saturating_sub(status.paths.len()) {
         0 => text,
         more => format!("{text}{more} more, none worse: fabricctl peers\n"),
     }
+}
+
+fn encryption(status: &EncryptionStatus, peers: usize) -> String {
+    let ports = Vec::from_iter(status.ports.iter().map(u16::to_string)).join(" and ");
+    let kind = if status.userspace { "userspace" } else { "kernel" };
+    let ready = status.epoch.map(|epoch| {
+        format!(
+            "to {} of {peers} peers; {kind} WireGuard, UDP port {ports}, key epoch {epoch}",
+            status.encrypted_peers
+        )
+    });
+    let waits = &status.rotation_waits_for;
+    let rotation = (!waits.is_empty()).then(|| format!("the key rotation waits for {}", waits.join(", ")));
+    Vec::from_iter([ready, rotation, status.problem.clone()].into_iter().flatten()).join("; ")
 }
 
 fn certificate(seconds: u64) -> String {

@@ -1,0 +1,165 @@
+//! Encrypted tunnels: VXLAN inside WireGuard, in a network namespace of their own.
+//!
+//! ```text
+//!  eBPF ─► encrypted VXLAN device ─► [namespace: its socket, routes, WireGuard] ─► the host's UDP port ─► uplink
+//! ```
+//!
+//! Both kinds of device keep their socket in the namespace where they were created, and each is placed in the other
+//! one. The namespace has no further interface, so no route or firewall rule of the host can divert clear text, and
+//! only decrypted packets reach that VXLAN device. Inside, each host has its published tunnel address.
+//!
+//! | file | content |
+//! |---|---|
+//! | `namespace` | the namespace, its addresses and its routes |
+//! | `device` | creates a WireGuard device |
+//! | `plan` | the I/O-free core: chooses each peer's device, and computes a device's changes |
+//! | `kernel`, `userspace` | the two ways to configure a device |
+
+mod device;
+mod kernel;
+pub(crate) mod namespace;
+mod plan;
+mod userspace;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use datapath_common::{Address, Peer};
+use membership::id::NodeId;
+use overlay::fact::Vtep;
+use overlay::view::keys::{PrivateKey, TunnelKey, TunnelKeys};
+
+use self::device::WireGuard;
+use self::namespace::PrivateNetwork;
+use self::plan::{DeviceState, Route};
+use crate::bpf::maps::elements;
+use crate::error::Error;
+use crate::host::datapath::Datapath;
+use crate::sys::map_handle::MapHandle;
+use crate::sys::netns::Namespace;
+
+/// The map of the encrypted tunnels.
+pub(crate) const ENCRYPTED_PEERS: &str = "ENCRYPTED_PEERS";
+
+/// The desired state of this host's encrypted tunnels.
+#[derive(Debug, Clone)]
+pub struct WantedEncryption {
+    /// This host's published tunnel endpoint.
+    pub own: Vtep,
+    /// Its keys, oldest first: two during a rotation. Each gets a WireGuard device.
+    pub keys: Vec<(TunnelKey, PrivateKey)>,
+    /// The other hosts, with the keys that they have published.
+    pub hosts: BTreeMap<NodeId, (Vtep, TunnelKeys)>,
+    /// The hosts to which an encrypted tunnel has worked before. No domain that prefers encryption falls back for them.
+    pub confirmed: BTreeSet<NodeId>,
+    /// The WireGuard implementation to run if the kernel has none.
+    pub userspace: Option<PathBuf>,
+}
+
+/// The state of this host's encrypted tunnels.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AppliedEncryption {
+    /// The keys whose devices are ready, oldest first.
+    pub keys: Vec<TunnelKey>,
+    /// Whether a userspace implementation encrypts.
+    pub userspace: bool,
+    /// The tunnel to each host that has a key in common with this one.
+    pub tunnels: BTreeMap<NodeId, EncryptedTunnel>,
+    /// Why a device is not ready, with a remedy.
+    pub problem: Option<String>,
+}
+
+/// The encrypted tunnel to one host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EncryptedTunnel {
+    /// The epoch of the keys that encrypt what this host sends.
+    pub epoch: u64,
+    /// The time of the last handshake with these keys, since the Unix epoch.
+    pub handshake: Option<Duration>,
+}
+
+/// The open handles of the encrypted tunnels.
+#[derive(Debug, Default)]
+pub(crate) struct Encryption {
+    network: Option<PrivateNetwork>,
+    /// The same namespace, for the sockets of probes.
+    pub(crate) namespace: Arc<OnceLock<Namespace>>,
+}
+
+impl Datapath {
+    /// Whether this host has set up encryption since it booted. Other hosts may then rely on it.
+    #[must_use]
+    pub fn has_encryption(&self) -> bool {
+        crate::underlay::device::has_encrypted(&self.links, self.node)
+    }
+
+    /// Brings the encrypted tunnels to the state `wanted`. It is idempotent and repairs drift, so call it periodically.
+    /// If a device fails, its tunnels drop their packets, and the result says why.
+    pub async fn apply_encryption(&mut self, wanted: &WantedEncryption) -> Result<AppliedEncryption, Error> {
+        self.reconnect()?;
+        let mut applied = AppliedEncryption::default();
+        let (ifindex, routes) = match self.set_up_tunnels(wanted, &mut applied).await {
+            Ok(ready) => ready,
+            Err(error) => {
+                applied = AppliedEncryption {
+                    problem: Some(error.with_causes()),
+                    ..AppliedEncryption::default()
+                };
+                self.write_encrypted_peers(&plan::peers(wanted, &BTreeMap::new(), 0))?;
+                return Ok(applied);
+            }
+        };
+        self.write_encrypted_peers(&plan::peers(wanted, &routes, ifindex))?;
+        applied.tunnels = routes.iter().map(|(host, route)| (*host, route.tunnel)).collect();
+        Ok(applied)
+    }
+
+    /// Configures the namespace and the devices. Returns the index of the VXLAN device, and the route to each host.
+    async fn set_up_tunnels(
+        &mut self,
+        wanted: &WantedEncryption,
+        applied: &mut AppliedEncryption,
+    ) -> Result<(u32, BTreeMap<NodeId, Route>), Error> {
+        // A failure closes the connections into the namespace, in case they are the cause.
+        let network = match self.encryption.network.take() {
+            Some(network) => network,
+            None => PrivateNetwork::open(self.node, &self.encryption.namespace)?,
+        };
+        network.set_addresses(&wanted.own).await?;
+        let ifindex = self.device_setup().set_up_encrypted(&network).await?;
+        let wireguard = WireGuard {
+            node: self.node,
+            host: &self.netlink,
+            network: &network,
+            userspace: wanted.userspace.as_deref(),
+        };
+        let mut devices: Vec<DeviceState> = Vec::new();
+        for (key, private) in &wanted.keys {
+            match wireguard.set_up(key, private, wanted).await {
+                Ok(device) => devices.push(device),
+                Err(error) => applied.problem = Some(error.with_causes()),
+            }
+        }
+        let routes = plan::routes(wanted, &devices);
+        network.set_routes(routes.values()).await?;
+        wireguard.remove_others(wanted.keys.iter().map(|(key, _)| key)).await?;
+        applied.keys = devices.iter().map(|device| device.key).collect();
+        applied.userspace = devices.iter().any(|device| device.userspace);
+        self.encryption.network = Some(network);
+        Ok((ifindex, routes))
+    }
+
+    fn write_encrypted_peers(&self, wanted: &BTreeMap<Address, Peer>) -> Result<(), Error> {
+        let map: MapHandle<Address, Peer> = elements(&self.stubs.ebpf, ENCRYPTED_PEERS)?;
+        let installed = map.read()?;
+        let gone = Vec::from_iter(installed.keys().filter(|it| !wanted.contains_key(*it)).copied());
+        let changed = wanted
+            .iter()
+            .filter(|(remote, peer)| installed.get(*remote) != Some(peer));
+        map.remove(&gone).map_err(|stopped| stopped.error)?;
+        map.put(&Vec::from_iter(changed.map(|(remote, peer)| (*remote, *peer))))
+            .map_err(|stopped| stopped.error)
+    }
+}

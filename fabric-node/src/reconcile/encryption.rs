@@ -1,0 +1,211 @@
+//! Keeps this host's keys, its encrypted tunnels and its `TunnelKeys` fact in line with the cluster.
+//!
+//! All hosts set up encryption as soon as any domain uses it, so that tunnels are ready before a workload arrives. A
+//! host keeps it until it reboots, because a peer whose daemon is down may still send through it.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use datapath::{AppliedEncryption, WantedEncryption};
+use membership::id::{NodeId, Scope};
+use membership::service::FactWrite;
+use overlay::fact::Content as _;
+use overlay::name::DomainName;
+use overlay::object::domain::Encryption;
+use overlay::view::keys::{ClusterKeys, TunnelKey, TunnelKeys};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Reconciler;
+use super::queue::Job;
+use crate::api::types::error::ApiError;
+use crate::config::{self, Config};
+use crate::display::node_names;
+use crate::encryption::key_file::KeyFile;
+
+/// Handshakes and drift have no notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The reconciler's state of encryption.
+#[derive(Debug)]
+pub(crate) struct Encryptor {
+    settings: config::Encryption,
+    data: PathBuf,
+    /// The domains of the cluster that use encryption.
+    domains: BTreeSet<DomainName>,
+    pub(super) file: KeyFile,
+    /// What is on disk.
+    saved: KeyFile,
+    /// `None` while this host does not use encryption.
+    pub(super) applied: watch::Sender<Option<AppliedEncryption>>,
+}
+
+impl Encryptor {
+    pub(crate) fn open(config: &Config, node: NodeId) -> Self {
+        let file = KeyFile::read(&config.node.data, node);
+        Self {
+            settings: config.encryption.clone(),
+            data: config.node.data.clone(),
+            domains: BTreeSet::new(),
+            saved: file.clone(),
+            file,
+            applied: watch::Sender::default(),
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        self.applied.borrow().is_some()
+    }
+
+    fn save(&mut self, node: NodeId) -> Result<(), String> {
+        if self.file != self.saved {
+            let written = self.file.write(&self.data, node);
+            written.map_err(|error| format!("cannot save the tunnel keys in {}: {error}", self.data.display()))?;
+            self.saved = self.file.clone();
+        }
+        Ok(())
+    }
+}
+
+impl Reconciler {
+    /// Records a domain's setting. Call it before the domain is applied: after a reboot, the datapath must first know
+    /// the hosts that get no clear packets.
+    pub(super) async fn note_encryption(&mut self, domain: &DomainName, encryption: Encryption) {
+        if encryption.is_none() {
+            self.encryptor.domains.remove(domain);
+        } else if self.encryptor.domains.insert(domain.clone()) && !self.encryptor.is_active() {
+            self.reconcile_encryption().await;
+        }
+    }
+
+    pub(super) async fn reconcile_encryption(&mut self) {
+        let is_started = self.initial_sync.all_attempted();
+        let is_needed =
+            self.encryptor.is_active() || !self.encryptor.domains.is_empty() || self.datapath.has_encryption();
+        if is_needed || !is_started {
+            self.queue.schedule_at(Job::Encryption, Instant::now() + POLL_INTERVAL);
+        }
+        if is_needed {
+            let applied = self
+                .apply_encryption()
+                .await
+                .unwrap_or_else(|problem| AppliedEncryption {
+                    problem: Some(problem),
+                    ..self.encryptor.applied.borrow().clone().unwrap_or_default()
+                });
+            self.report_encryption(applied);
+        } else if is_started && !self.encryptor.saved.keys.is_empty() {
+            self.encryptor.file = KeyFile::default();
+            let withdrawn = self.publish_keys(&self.views.keys(), TunnelKeys::default()).await;
+            if let Err(error) = withdrawn.and_then(|()| self.encryptor.save(self.membership.id())) {
+                tracing::warn!(error, "cannot delete unused tunnel keys");
+            }
+        }
+    }
+
+    async fn apply_encryption(&mut self) -> Result<AppliedEncryption, String> {
+        let (here, keys, mut vteps) = (
+            self.membership.id(),
+            self.views.keys(),
+            self.views.cluster().hosts.clone(),
+        );
+        let own = vteps.remove(&here).ok_or("this host has no tunnel address")?;
+        let is_used = !self.encryptor.domains.is_empty() || !self.initial_sync.all_attempted();
+        let (settings, file) = (&self.encryptor.settings, &mut self.encryptor.file);
+        file.set_epochs(&keys.needed_epochs(&Vec::from_iter(file.keys.keys().copied())));
+        // While no domain is encrypted, a host without a key has only rebooted.
+        file.confirmed
+            .retain(|host| vteps.contains_key(host) && (is_used || keys.0.contains_key(host)));
+        let own_keys = file
+            .keys
+            .iter()
+            .map(|(epoch, key)| (TunnelKey::new(*epoch, key, settings.port), key.clone()));
+        let hosts = vteps
+            .into_iter()
+            .map(|(host, vtep)| (host, (vtep, keys.0.get(&host).cloned().unwrap_or_default())));
+        let wanted = WantedEncryption {
+            own,
+            keys: own_keys.collect(),
+            hosts: hosts.collect(),
+            confirmed: file.confirmed.clone(),
+            userspace: settings.userspace.clone(),
+        };
+        let applied = self
+            .datapath
+            .apply_encryption(&wanted)
+            .await
+            .map_err(|error| error.to_string())?;
+        let working = applied.tunnels.iter().filter(|(_, it)| it.handshake.is_some());
+        self.encryptor.file.confirmed.extend(working.map(|(host, _)| *host));
+        // Other hosts must not learn of a key that a crash would lose.
+        self.encryptor.save(here)?;
+        let newest = applied.keys.last().map(|key| key.epoch);
+        let ready = TunnelKeys {
+            keys: applied.keys.clone(),
+            switched: applied.tunnels.values().all(|it| Some(it.epoch) == newest),
+        };
+        self.publish_keys(&keys, ready).await.map(|()| applied)
+    }
+
+    /// Publishes the keys that are ready, or withdraws the fact if there are none.
+    async fn publish_keys(&mut self, published: &ClusterKeys, ready: TunnelKeys) -> Result<(), String> {
+        let ready = Some(ready).filter(|it| !it.keys.is_empty());
+        if published.0.get(&self.membership.id()) == ready.as_ref() {
+            return Ok(());
+        }
+        let write = FactWrite {
+            key: TunnelKeys::key(),
+            body: ready
+                .map(|it| it.encode())
+                .transpose()
+                .map_err(|error| error.to_string())?,
+        };
+        let written = self.membership.write_facts(Scope::System, vec![write]).await;
+        written
+            .map(drop)
+            .map_err(|error| format!("cannot publish the tunnel keys: {error}"))
+    }
+
+    fn report_encryption(&mut self, applied: AppliedEncryption) {
+        let before = self
+            .encryptor
+            .applied
+            .send_replace(Some(applied.clone()))
+            .unwrap_or_default();
+        match &applied.problem {
+            Some(problem) if before.problem != applied.problem => tracing::warn!(problem, "encryption has failed"),
+            None if before.keys != applied.keys => {
+                let epochs = Vec::from_iter(applied.keys.iter().map(|key| key.epoch));
+                tracing::info!(?epochs, userspace = applied.userspace, "the tunnel keys are ready");
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts a key rotation, which the other hosts follow.
+    pub(super) async fn rotate_keys(&mut self) -> Result<(), ApiError> {
+        if !self.encryptor.is_active() {
+            return Err(ApiError::refused(
+                "there are no keys to rotate: no domain uses encryption",
+            ));
+        }
+        let keys = self.views.keys();
+        let epoch = self.encryptor.file.keys.keys().copied().fold(keys.epoch(), u64::max);
+        let behind = node_names(&Vec::from_iter(keys.behind(epoch)), &self.views.node_names());
+        if !behind.is_empty() {
+            return Err(ApiError::refused(format!(
+                "the previous rotation still waits for {}: see `fabricctl encryption status`",
+                behind.join(", ")
+            )));
+        }
+        let problem = |it: &Encryptor| it.applied.borrow().as_ref()?.problem.clone();
+        if problem(&self.encryptor).is_none() {
+            self.encryptor.file.set_epochs(&[epoch, epoch.saturating_add(1)]);
+            self.reconcile_encryption().await;
+        }
+        problem(&self.encryptor).map_or(Ok(()), |it| {
+            Err(ApiError::refused(format!("this host cannot rotate: {it}")))
+        })
+    }
+}
