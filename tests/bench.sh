@@ -10,7 +10,7 @@ source "$repo/deploy/lab/say.sh"
 source "$repo/deploy/lab/toolchain.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
-for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy fleet instructions; do
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy encryption fleet instructions; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -28,6 +28,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
        tests/bench.sh observe [OPTION…]      traces and the flow log; see observe --help
        tests/bench.sh policy [OPTION…]       50,000 rules in one domain; see policy --help
+       tests/bench.sh encryption [OPTION…]   an encrypted domain against bare WireGuard; see encryption --help
        tests/bench.sh fleet [OPTION…]        many tenants, many hosts, and etcd as the store; see fleet --help
 Prints medians and ratios of a raw veth, the kernel's bridge and vxlan device, and the fabric: one TCP flow (iperf3), TCP
 and UDP request-response (sockperf), 64-byte UDP packets received (sockperf). All are rates: more is better.
@@ -64,6 +65,7 @@ main() {
         functions) shift && chains "$@" ;;
         observe) shift && observe "$@" ;;
         policy) shift && policy "$@" ;;
+        encryption) shift && encryption "$@" ;;
         fleet) shift && fleet "$@" ;;
         *) overview "$@" ;;
     esac

@@ -18,6 +18,8 @@ spec:
 
   # vxlan (RFC 7348) or geneve (RFC 8926). Changing it drops packets until all hosts have applied the change.
   #encapsulation: vxlan
+  # none, preferred or required: WireGuard between hosts; see deploy/guide/encryption.md. Not with geneve. Needs cluster version 7.
+  #encryption: none
   # The keys whose function packages the domain may run.
   #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
 
@@ -37,7 +39,7 @@ spec:
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
-  # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70.
+  # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70, or minus 150 in an encrypted domain.
   #mtu: 1430
 
   # drop or flood. Applies to frames for unknown MAC addresses, and to ARP and ND requests for unknown IP addresses.

@@ -64,6 +64,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'fabric_peer_encrypted{instance="a",name="c"}', values: '0x20' }
+      - { series: 'fabric_peer_encrypted{instance="b",name="c"}', values: '0x20' }
+      - { series: 'fabric_peer_encrypted{instance="a",name="b"}', values: '1x20' }
+      - { series: 'fabric_peer_encrypted{instance="b",name="a"}', values: '1x18 0 0' }
+    alert_rule_test:
+      - alertname: FabricPeerNotEncrypted
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, name: c }
+            exp_annotations: { summary: Encrypted tunnels to c do not work. Run fabricctl encryption status. }
+
+  - interval: 1m
+    input_series:
       - { series: 'fabric_certificate_left_seconds{instance="a"}', values: '1728000x20' }
       - { series: 'fabric_certificate_left_seconds{instance="b"}', values: '2592000x20' }
     alert_rule_test:

@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: A path to {{ $labels.name }} loses over 5 % of its probes. Check the underlay.
 
+      - alert: FabricPeerNotEncrypted
+        expr: count by (job, name) (fabric_peer_encrypted == 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Encrypted tunnels to {{ $labels.name }} do not work. Run fabricctl encryption status.
+
       - alert: FabricCertificateExpiring
         expr: fabric_certificate_left_seconds < 21 * 86400
         for: 10m

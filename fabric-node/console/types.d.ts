@@ -15,6 +15,7 @@ declare namespace Api {
         peers: { live: number; suspect: number; dead: number };
         domains: { endpoints: number; attached: number }[];
         alarms: { name: string; message: string }[];
+        encryption?: { encrypted_peers: number };
     }
 
     interface Peer {
@@ -25,6 +26,7 @@ declare namespace Api {
         rtt_us: number | null;
         loss_percent: number | null;
         path_mtu: number | null;
+        encryption: "encrypted" | "down" | "no-key" | null;
         certificate_left_s: number | null;
     }
 

@@ -16,7 +16,7 @@ from .connections import Connection, LongConnections, outcome
 from .events import Events
 from .load import Load
 from .recorder import Recorder
-from .tenant import PREFERRED_NODE, NatTenant, Tenant
+from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, Tenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
 ROUND_SECONDS = 60
@@ -29,9 +29,9 @@ IDLE_SHARE_CHECKED = 0.2
 class Soak:
     def __init__(self, seed, seconds, long):
         self.random, self.seconds, self.long = Random(seed), seconds, long
-        domains = [("red", "vxlan"), ("blue", "geneve"), ("green", "vxlan")]
+        domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
         self.nat_tenants = [NatTenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
-        self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), "geneve")]
+        self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), GENEVE)]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths, long)
@@ -59,6 +59,7 @@ class Soak:
         machine.write_served_files()
         await lab.concurrently([outside.start(), guest.start_hypervisor()])
         await lab.concurrently(tenant.start() for tenant in self.tenants)
+        await lab.fabricctl(API_HOST, "encryption status --wait")
         if not self.long:
             # A late copy of a SYN leaves a half-open connection there (see `Load.burst`). It must expire in silence.
             for tenant in self.nat_tenants:

@@ -38,7 +38,8 @@ class Events:
         """The events that can run in any order."""
         per_tenant = [self.scale, self.replace_backend, self.move_floating_ip, self.migrate, self.run_containers]
         events = {event.__name__: self.for_two_tenants(event) for event in [*per_tenant, self.edit_policies]}
-        return events | {event.__name__: event for event in [self.drain_gateway, self.restart_daemons]}
+        shared = [self.drain_gateway, self.restart_daemons, self.rotate_keys]
+        return events | {event.__name__: event for event in shared}
 
     def for_two_tenants(self, event):
         """The third tenant shows that a change does not affect another domain with the same addresses."""
@@ -133,6 +134,9 @@ class Events:
             await asyncio.sleep(DWELL)
             await self.connections.verify(lambda connection: connection.reader)
 
+    async def rotate_keys(self):
+        await lab.fabricctl(API_HOST, "encryption rotate --wait")
+
     async def restart_daemons(self):
         # The daemon is the DHCP server, and clients retry.
         self.recorder.excuse(lambda failure: failure.kind == "dhcp" and failure.error == "unanswered")
@@ -181,6 +185,7 @@ class Events:
         await lab.lab_sh("start", PREFERRED_NODE)
         await outside.plug_host(PREFERRED_NODE)
         await lab.fabricctl(PREFERRED_NODE, "status --wait")
+        await lab.fabricctl(API_HOST, "encryption status --wait")
         self.recorder.hosts.append(PREFERRED_NODE)
         for tenant in self.tenants:
             for guest in tenant.guests:

@@ -35,6 +35,7 @@ class Guest(Machine):
     host: str
     subnet: int
     number: int
+    mtu: int
     tap: str = field(default_factory=lambda: f"vm{next(serials)}")
 
     @property
@@ -53,7 +54,7 @@ class Guest(Machine):
         await self.add_tap(self.host)
         await lab.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
         await self.endpoint_command(self.host, "attach")
-        link = f"link set eth0 address {self.mac} mtu 1430"
+        link = f"link set eth0 address {self.mac} mtu {self.mtu}"
         routers = inner(self.subnet, 1)
         # Health checks come from the router's address, and their ACKs are late whenever the daemon waits for a CPU.
         patient = [f"route add {router} dev eth0 rto_min 10s" for router in routers]

@@ -16,6 +16,8 @@ PREFERRED_NODE, *OTHER_HOSTS = lab.HOSTS
 REJECTED_PORT = 81
 # This host is never restarted, so a memory leak shows in its daemon.
 API_HOST = "fab4"
+# The fields of a Domain that choose its tunnels.
+VXLAN, GENEVE, ENCRYPTED = dict(encapsulation="vxlan"), dict(encapsulation="geneve"), dict(encryption="required")
 
 
 @dataclass(frozen=True)
@@ -38,8 +40,8 @@ class Path:
 class Tenant:
     """A client behind a gateway in mode `host`."""
 
-    def __init__(self, name, index, encapsulation):
-        self.name, self.index, self.encapsulation = name, index, encapsulation
+    def __init__(self, name, index, tunnels):
+        self.name, self.index, self.tunnels = name, index, tunnels
         self.outside = Machine(f"{name}-outside", outside.remote(10 + index))
         self.guests = []
         self.client = self.add_guest("client", outside.MASQUERADING_HOST)
@@ -50,6 +52,7 @@ class Tenant:
         number = min(set(range(10, 100)) - {guest.number for guest in self.guests})
         endpoint = f"vm-{number}"
         identity = dict(domain=self.name, endpoint=endpoint, subnet=subnet, number=number)
+        identity["mtu"] = 1350 if self.tunnels == ENCRYPTED else 1430
         self.guests.append(Guest(f"{self.name}-{endpoint}", inner(subnet, number), role=role, host=host, **identity))
         return self.guests[-1]
 
@@ -61,7 +64,7 @@ class Tenant:
         await lab.concurrently([outside.add_machine(self.outside), *(guest.boot() for guest in self.guests)])
 
     async def apply(self):
-        domain = dict(kind="Domain", name=self.name, spec=dict(defaultPolicy="deny", encapsulation=self.encapsulation))
+        domain = dict(kind="Domain", name=self.name, spec=dict(defaultPolicy="deny", **self.tunnels))
         objects = [dict(kind=kind, domain=self.name, name=name, spec=spec) for kind, name, spec in self.objects()]
         await lab.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
 
@@ -111,8 +114,8 @@ class NatTenant(Tenant):
     With `bulk`, two more guests serve the bulk of idle connections, behind addresses that no event changes.
     """
 
-    def __init__(self, name, index, encapsulation, bulk):
-        super().__init__(name, index, encapsulation)
+    def __init__(self, name, index, tunnels, bulk):
+        super().__init__(name, index, tunnels)
         hosts = OTHER_HOSTS[index:] + OTHER_HOSTS[:index]
         self.client.host = hosts[0]
         for host in PREFERRED_NODE, *hosts[:2]:

@@ -26,6 +26,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aya::Ebpf;
 use datapath_common::{Address, Peer};
 use membership::id::NodeId;
 use overlay::fact::Vtep;
@@ -36,9 +37,9 @@ use self::namespace::PrivateNetwork;
 use self::plan::{DeviceState, Route};
 use crate::bpf::maps::elements;
 use crate::error::Error;
-use crate::host::datapath::Datapath;
 use crate::sys::map_handle::MapHandle;
 use crate::sys::netns::Namespace;
+use crate::underlay::device::DeviceSetup;
 
 /// The map of the encrypted tunnels.
 pub(crate) const ENCRYPTED_PEERS: &str = "ENCRYPTED_PEERS";
@@ -82,56 +83,61 @@ pub struct EncryptedTunnel {
 
 /// The open handles of the encrypted tunnels.
 #[derive(Debug, Default)]
-pub(crate) struct Encryption {
+pub(crate) struct EncryptedTunnels {
     network: Option<PrivateNetwork>,
     /// The same namespace, for the sockets of probes.
     pub(crate) namespace: Arc<OnceLock<Namespace>>,
 }
 
-impl Datapath {
-    /// Whether this host has set up encryption since it booted. Other hosts may then rely on it.
-    #[must_use]
-    pub fn has_encryption(&self) -> bool {
-        crate::underlay::device::has_encrypted(&self.links, self.node)
+impl EncryptedTunnels {
+    /// Moves the connections out. If they are not put back, the next call of [`Self::apply`] reopens them.
+    pub(crate) fn take(&mut self) -> Self {
+        Self {
+            network: self.network.take(),
+            namespace: self.namespace.clone(),
+        }
     }
 
-    /// Brings the encrypted tunnels to the state `wanted`. It is idempotent and repairs drift, so call it periodically.
-    /// If a device fails, its tunnels drop their packets, and the result says why.
-    pub async fn apply_encryption(&mut self, wanted: &WantedEncryption) -> Result<AppliedEncryption, Error> {
-        self.reconnect()?;
+    /// Configures the devices and writes the map. A device that fails is reported in the result, not as an error.
+    pub(crate) async fn apply(
+        &mut self,
+        mut host: DeviceSetup<'_>,
+        wanted: &WantedEncryption,
+    ) -> Result<AppliedEncryption, Error> {
         let mut applied = AppliedEncryption::default();
-        let (ifindex, routes) = match self.set_up_tunnels(wanted, &mut applied).await {
+        let (ifindex, routes) = match self.set_up(&mut host, wanted, &mut applied).await {
             Ok(ready) => ready,
             Err(error) => {
                 applied = AppliedEncryption {
                     problem: Some(error.with_causes()),
                     ..AppliedEncryption::default()
                 };
-                self.write_encrypted_peers(&plan::peers(wanted, &BTreeMap::new(), 0))?;
+                write_peers(&host.stubs.ebpf, &plan::peers(wanted, &BTreeMap::new(), 0))?;
                 return Ok(applied);
             }
         };
-        self.write_encrypted_peers(&plan::peers(wanted, &routes, ifindex))?;
+        write_peers(&host.stubs.ebpf, &plan::peers(wanted, &routes, ifindex))?;
         applied.tunnels = routes.iter().map(|(host, route)| (*host, route.tunnel)).collect();
         Ok(applied)
     }
 
     /// Configures the namespace and the devices. Returns the index of the VXLAN device, and the route to each host.
-    async fn set_up_tunnels(
+    async fn set_up(
         &mut self,
+        host: &mut DeviceSetup<'_>,
         wanted: &WantedEncryption,
         applied: &mut AppliedEncryption,
     ) -> Result<(u32, BTreeMap<NodeId, Route>), Error> {
         // A failure closes the connections into the namespace, in case they are the cause.
-        let network = match self.encryption.network.take() {
+        let network = match self.network.take() {
             Some(network) => network,
-            None => PrivateNetwork::open(self.node, &self.encryption.namespace)?,
+            None => PrivateNetwork::open(host.node, &self.namespace)?,
         };
         network.set_addresses(&wanted.own).await?;
-        let ifindex = self.device_setup().set_up_encrypted(&network).await?;
+        let ifindex = host.set_up_encrypted(&network).await?;
         let wireguard = WireGuard {
-            node: self.node,
-            host: &self.netlink,
+            node: host.node,
+            host: host.netlink,
             network: &network,
             userspace: wanted.userspace.as_deref(),
         };
@@ -147,19 +153,19 @@ impl Datapath {
         wireguard.remove_others(wanted.keys.iter().map(|(key, _)| key)).await?;
         applied.keys = devices.iter().map(|device| device.key).collect();
         applied.userspace = devices.iter().any(|device| device.userspace);
-        self.encryption.network = Some(network);
+        self.network = Some(network);
         Ok((ifindex, routes))
     }
+}
 
-    fn write_encrypted_peers(&self, wanted: &BTreeMap<Address, Peer>) -> Result<(), Error> {
-        let map: MapHandle<Address, Peer> = elements(&self.stubs.ebpf, ENCRYPTED_PEERS)?;
-        let installed = map.read()?;
-        let gone = Vec::from_iter(installed.keys().filter(|it| !wanted.contains_key(*it)).copied());
-        let changed = wanted
-            .iter()
-            .filter(|(remote, peer)| installed.get(*remote) != Some(peer));
-        map.remove(&gone).map_err(|stopped| stopped.error)?;
-        map.put(&Vec::from_iter(changed.map(|(remote, peer)| (*remote, *peer))))
-            .map_err(|stopped| stopped.error)
-    }
+fn write_peers(ebpf: &Ebpf, wanted: &BTreeMap<Address, Peer>) -> Result<(), Error> {
+    let map: MapHandle<Address, Peer> = elements(ebpf, ENCRYPTED_PEERS)?;
+    let installed = map.read()?;
+    let gone = Vec::from_iter(installed.keys().filter(|it| !wanted.contains_key(*it)).copied());
+    let changed = wanted
+        .iter()
+        .filter(|(remote, peer)| installed.get(*remote) != Some(peer));
+    map.remove(&gone).map_err(|stopped| stopped.error)?;
+    map.put(&Vec::from_iter(changed.map(|(remote, peer)| (*remote, *peer))))
+        .map_err(|stopped| stopped.error)
 }

@@ -28,7 +28,7 @@ use crate::bpf::punt::Punts;
 use crate::bpf::service::{PortId, ServiceDrops, ServiceReceiver, ServiceSender};
 use crate::config::Config;
 use crate::diff::diff;
-use crate::encryption::Encryption;
+use crate::encryption::EncryptedTunnels;
 use crate::error::Error;
 use crate::function::Functions;
 use crate::function::steps::Steps;
@@ -66,7 +66,7 @@ pub struct Datapath {
     /// The latest snapshot of the host's interfaces.
     pub(crate) links: BTreeMap<u32, Link>,
     pub(crate) underlay: Underlay,
-    pub(crate) encryption: Encryption,
+    pub(crate) encryption: EncryptedTunnels,
     pub(crate) monitors: Monitors,
     counts_cache: CountsCache,
     pub(crate) service_drops: ServiceDrops,
@@ -121,7 +121,7 @@ impl Datapath {
             netlink: Netlink::connect()?,
             links: BTreeMap::new(),
             underlay: Underlay::default(),
-            encryption: Encryption::default(),
+            encryption: EncryptedTunnels::default(),
             monitors: Monitors::default(),
             counts_cache: CountsCache::default(),
             service_drops: ServiceDrops::default(),

@@ -71,7 +71,7 @@ impl Datapath {
 
     /// Opens the monitor that computes the input of [`Self::set_uplinks`].
     pub fn gateway_monitor(&self) -> Result<GatewayMonitor, Error> {
-        GatewayMonitor::open(self)
+        GatewayMonitor::open(&self.stubs.ebpf, self.local, &self.encryption)
     }
 
     /// Opens the translation maps for use on another thread.

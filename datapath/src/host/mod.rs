@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod datapath;
 pub(crate) mod drift;
 pub(crate) mod edge;
+mod encryption;
 pub(crate) mod functions;
 pub(crate) mod incremental;
 pub(crate) mod map_writer;

@@ -4,6 +4,7 @@ import { html } from "./dom.js";
 import { notice, small } from "./widgets.js";
 
 const NODES_MAX = 24;
+const ENCRYPTION_LABELS = { encrypted: "encrypted", down: "encryption down", "no-key": "no encryption key" };
 
 /** @param {Api.PathMatrix} matrix @param {string} filter Part of the names of the rows. */
 export function pathMatrix({ nodes, unreachable }, filter) {
@@ -29,19 +30,34 @@ function countFaults(nodes) {
     /** @type {Map<string, number>} */
     const faults = new Map();
     for (const node of nodes) {
-        for (const peer of node.peers.filter((it) => it.path === "down" || it.loss_percent || it.state !== "live")) {
+        for (const peer of node.peers.filter((it) => it.path === "down" || it.loss_percent || it.state !== "live" || lacksEncryption(it))) {
             for (const { name } of [node, peer]) faults.set(name, (faults.get(name) ?? 0) + 1);
         }
     }
     return faults;
 }
 
+/** @param {Api.Peer} peer */
+function lacksEncryption({ encryption }) {
+    return encryption === "down" || encryption === "no-key";
+}
+
 /** @param {Api.Peer | undefined} peer */
 function cell(peer) {
     if (!peer) return html("td", { class: "plain" }, "no answer");
-    if (peer.path === "unknown") return html("td", { class: "plain" }, "not probed");
-    if (peer.path === "down") return html("td", { class: "bad" }, "down");
-    return html("td", { class: peer.loss_percent ? "warn" : "good" },
+    const [tone, ...content] = pathState(peer);
+    return html("td", { class: lacksEncryption(peer) ? "bad" : tone },
+        ...content,
+        peer.encryption && small(ENCRYPTION_LABELS[peer.encryption]));
+}
+
+/** A cell's class and content. @param {Api.Peer} peer @returns {[string, ...import("./dom.js").Child[]]} */
+function pathState(peer) {
+    if (peer.path === "unknown") return ["plain", "not probed"];
+    if (peer.path === "down") return ["bad", "down"];
+    return [
+        peer.loss_percent ? "warn" : "good",
         peer.rtt_us === null ? "up" : `${(peer.rtt_us / 1000).toFixed(2)} ms`,
-        small(peer.loss_percent ? `${peer.loss_percent} % loss` : `MTU ${peer.path_mtu ?? "unknown"}`));
+        small(peer.loss_percent ? `${peer.loss_percent} % loss` : `MTU ${peer.path_mtu ?? "unknown"}`),
+    ];
 }

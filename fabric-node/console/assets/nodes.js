@@ -31,13 +31,15 @@ export async function nodesView(_domain, viewSignal) {
 }
 
 /** @param {Api.Status} status */
-function overview({ node, cluster, peers, domains, alarms }) {
+function overview({ node, cluster, peers, domains, alarms, encryption }) {
     /** @param {"attached" | "endpoints"} key */
     const total = (key) => number(domains.reduce((sum, domain) => sum + domain[key], 0));
+    const peerCount = peers.live + peers.suspect + peers.dead;
     const tiles = [
         ["Cluster", cluster.name],
-        ["Live nodes", `${peers.live + 1} of ${peers.live + peers.suspect + peers.dead + 1}`],
+        ["Live nodes", `${peers.live + 1} of ${peerCount + 1}`],
         ["Domains", number(domains.length)],
+        ...(encryption ? [[`Encrypted peers of ${node.name}`, `${encryption.encrypted_peers} of ${peerCount}`]] : []),
         ["Attached endpoints", `${total("attached")} of ${total("endpoints")}`],
         [`Alarms on ${node.name}`, number(alarms.length)],
     ];

@@ -43,12 +43,14 @@ browserSuite("stress", () => {
         const peers = Array.from({ length: 100 }, (_, index) => ({ name: `host-${index}`, state: "live", path: "up", rtt_us: 90, path_mtu: 1500 }));
         const nodes = peers.map(({ name }) => ({ name, peers: structuredClone(peers) }));
         nodes[98].peers[77].path = "down";
+        Object.assign(nodes[96].peers[95], { path: "unknown", encryption: "no-key" });
         await page.route("v1/paths", (route) => route.fulfill({ json: { nodes, partial: false, unreachable: [] } }));
         await page.route("v1/status", (route) => route.fulfill({ path: "fabric-node/tests/golden/status.json" }));
         await page.goto("#/nodes");
         await see(page, ".notice", "peer-refused");
         await see(page, ".notice", "24 of 100");
         await see(page, ".matrix tr", /^host-98.*down/);
+        await see(page, ".matrix tr", /^host-96.*not probed.*no encryption key/);
     });
 
     pageTest("a stopped host is named", async (page) => {

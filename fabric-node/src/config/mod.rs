@@ -412,6 +412,7 @@ mod tests {
         let mut config = parse(&text).expect("valid");
         (config.node.name, config.flow_log.path) = (None, None);
         config.underlay = Underlay::default();
+        config.encryption.userspace = None;
         (config.api.group, config.api.https) = (None, None);
         (config.discovery, config.store) = Default::default();
         assert_eq!(config, Config::default());

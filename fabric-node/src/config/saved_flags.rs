@@ -125,6 +125,7 @@ impl SavedFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     fn given() -> SavedFlags {
         SavedFlags {

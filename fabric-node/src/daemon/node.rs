@@ -30,7 +30,6 @@ use crate::api::types::{
 };
 use crate::cluster::{anchors, ca, upgrade, users};
 use crate::display::node_names;
-use crate::encryption;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_transfer, attach, detach};
 use crate::function;
@@ -42,6 +41,7 @@ use crate::observe::{self, Agent};
 use crate::reconcile::Handle;
 use crate::reconcile::gateways::reports;
 use crate::reconcile::views::ViewReader;
+use crate::status::encryption;
 use crate::status::sources::StatusSources;
 use crate::status::{quarantined, report};
 
@@ -136,7 +136,7 @@ impl Backend for Node {
         let mut objects = read::list(&self.objects, kind, domain)?;
         gateway::status::complete(&self.objects.context, kind, &mut objects).await;
         function::status::add_step_status(&self.objects.context, kind, &mut objects).await;
-        encryption::report::add_conditions(&self.status, kind, &mut objects);
+        encryption::add_conditions(&self.status, kind, &mut objects);
         Ok(objects)
     }
 
@@ -144,7 +144,7 @@ impl Backend for Node {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
         gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
         function::status::add_step_status(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
-        encryption::report::add_conditions(&self.status, kind, std::slice::from_mut(&mut object));
+        encryption::add_conditions(&self.status, kind, std::slice::from_mut(&mut object));
         if kind == Kind::Domain && self.objects.membership.upgrade().agreed >= 7 {
             self.agent
                 .add_usage(domain, &self.objects.context.hosts(domain), &mut object.status)
@@ -205,7 +205,7 @@ impl Backend for Node {
 
     async fn encryption(&self) -> Result<ClusterEncryption, ApiError> {
         let matrix = self.agent.path_matrix().await;
-        Ok(encryption::report::Report::read(&self.status).cluster(matrix))
+        Ok(encryption::Report::read(&self.status).cluster(matrix))
     }
 
     async fn rotate_keys(&self, author: &Author) -> Result<(), ApiError> {

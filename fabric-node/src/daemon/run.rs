@@ -164,7 +164,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         .transpose()
         .map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
-    let encrypted_prober = Prober::open_encrypted(&datapath).map_err(Failure::datapath)?;
+    let encrypted_prober = datapath.encrypted_prober().map_err(Failure::datapath)?;
     let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
     let (targets, paths) = paths::start(prober, encrypted_prober, &stop_reconciler);
     let sight = ViewReader::new(membership.clone());

@@ -1,5 +1,4 @@
-//! Encryption between hosts: this host's keys, and what the API reports. `reconcile::encryption` applies them.
+//! Encryption between hosts: this host's keys, which `reconcile::encryption` applies, and the warnings of `apply`.
 
 pub(crate) mod key_file;
-pub(crate) mod report;
 pub(crate) mod warning;

@@ -1,5 +1,6 @@
 //! The status report and its alarms.
 
+pub(crate) mod encryption;
 pub(crate) mod path_ranking;
 pub(crate) mod quarantined;
 pub(crate) mod report;

@@ -11,6 +11,7 @@ use overlay::cluster::Cluster;
 use overlay::forwarding;
 use overlay::forwarding::ConditionReason;
 
+use super::encryption::Report;
 use super::path_ranking::worst_paths;
 use super::quarantined;
 use super::sources::StatusSources;
@@ -21,7 +22,6 @@ use crate::api::types::{
     Loss, LostPeer, NodeStatus, Path, Peer, PeerCounts, PeerState, SelfTest, Status, Underlay,
 };
 use crate::display::{node_names, peer_state};
-use crate::encryption::report::Report;
 use crate::reconcile::applied::{AppliedDomain, AppliedState};
 use crate::reconcile::initial_sync::CUTOVER_TIMEOUT;
 use crate::reconcile::views::ViewReader;

@@ -177,6 +177,10 @@ fn conflicts_and_missing_references_are_refused() {
             &["1 spec.network: an endpoint stays in its network (lan); delete it and create it again in the other one"],
         ),
         (
+            "{kind: Domain, name: red, spec: {encapsulation: geneve, encryption: required}}",
+            &["0 spec.encryption: encrypted tunnels use VXLAN: remove `encapsulation: geneve`"],
+        ),
+        (
             "{kind: Domain, name: red}\n---\n{kind: Domain, name: red}",
             &["1 name: this object is defined twice in the same apply"],
         ),

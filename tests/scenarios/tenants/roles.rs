@@ -30,6 +30,10 @@ pub(super) fn apply(lab: &Lab) -> Result<()> {
             document("Domain", "shop", "shop", "encapsulation: geneve"),
             "spec.encapsulation",
         ),
+        (
+            document("Domain", "shop", "shop", "encryption: required"),
+            "spec.encryption",
+        ),
         (manifest("unborn", 0, "web"), "the set of domains"),
         (manifest("blue", 0, "web"), "may not change"),
     ] {

@@ -31,7 +31,9 @@ pub fn accepts(flow: &Flow, encrypted: bool) -> bool {
 /// Refuses a clear tunnel packet unless the flow's permissions allow it.
 #[inline(always)]
 pub fn check_arrival(walk: &Walk) -> Result<(), Reason> {
-    accepts(&walk.flow, walk.arrival.encrypted)
+    // SAFETY: a reference is readable. Without the load, the verifier checks the whole pipeline once for each value.
+    let encrypted = unsafe { core::ptr::read_volatile(&raw const walk.arrival.encrypted) };
+    accepts(&walk.flow, encrypted)
         .then_some(())
         .ok_or(Reason::NotEncrypted)
 }

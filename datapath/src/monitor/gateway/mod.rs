@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use aya::Ebpf;
 use datapath_common::gateway::{ReadinessKey, Uplink};
 use datapath_common::probe::readiness_request;
 use datapath_common::{Address, PEER_CONFIRMED, Peer};
@@ -24,9 +25,8 @@ use self::uplink::UplinkMonitor;
 use super::probe::Request;
 use super::probe::sockets::Sockets;
 use crate::bpf::maps::elements;
-use crate::encryption::ENCRYPTED_PEERS;
+use crate::encryption::{ENCRYPTED_PEERS, EncryptedTunnels};
 use crate::error::Error;
-use crate::host::datapath::Datapath;
 use crate::lower::LocalVtep;
 use crate::sys::map_handle::MapHandle;
 use crate::sys::netlink::Netlink;
@@ -81,13 +81,12 @@ pub struct GatewayMonitor {
 }
 
 impl GatewayMonitor {
-    pub(crate) fn open(datapath: &Datapath) -> Result<Self, Error> {
-        let ebpf = &datapath.stubs.ebpf;
+    pub(crate) fn open(ebpf: &Ebpf, local: LocalVtep, tunnels: &EncryptedTunnels) -> Result<Self, Error> {
         Ok(Self {
-            local: datapath.local,
+            local,
             netlink: Netlink::connect()?,
             sockets: Sockets::default(),
-            encrypted_sockets: Sockets::encrypted(datapath.encryption.namespace.clone()),
+            encrypted_sockets: Sockets::encrypted(tunnels.namespace.clone()),
             encrypted_peers: elements(ebpf, ENCRYPTED_PEERS)?,
             replies: elements(ebpf, "READINESS")?,
             installed: elements(ebpf, "UPLINKS")?,

@@ -23,8 +23,8 @@ use super::{PathState, Request, SendError, Target};
 use crate::bpf::bpffs::Pins;
 use crate::bpf::maps::PROBES;
 use crate::config::Config;
+use crate::encryption::EncryptedTunnels;
 use crate::error::Error;
-use crate::host::datapath::Datapath;
 use crate::lower::LocalVtep;
 use crate::table::tables::address;
 
@@ -71,18 +71,9 @@ impl Prober {
     }
 
     /// Like [`Self::open`], for the paths through WireGuard. The path MTU includes its overhead.
-    pub fn open_encrypted(datapath: &Datapath) -> Result<Self, Error> {
-        let (pins, sockets) = (
-            &datapath.stubs.pins,
-            Sockets::encrypted(datapath.encryption.namespace.clone()),
-        );
-        Self::new(
-            pins,
-            "ENCRYPTED_PROBES",
-            datapath.local,
-            sockets,
-            Mtu::ENCRYPTION_OVERHEAD,
-        )
+    pub(crate) fn open_encrypted(pins: &Pins, local: LocalVtep, tunnels: &EncryptedTunnels) -> Result<Self, Error> {
+        let sockets = Sockets::encrypted(tunnels.namespace.clone());
+        Self::new(pins, "ENCRYPTED_PROBES", local, sockets, Mtu::ENCRYPTION_OVERHEAD)
     }
 
     fn new(pins: &Pins, replies: &str, local: LocalVtep, sockets: Sockets, overhead: u16) -> Result<Self, Error> {

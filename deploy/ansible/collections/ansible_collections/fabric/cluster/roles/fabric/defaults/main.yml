@@ -3,6 +3,8 @@
 fabric_package: ""
 fabric_advertise: []
 fabric_config: {}
+fabric_encryption_port: ""
+fabric_encryption_userspace: ""
 fabric_cluster_name: fabric
 fabric_create_cluster: true
 fabric_finish_upgrade: true

@@ -39,3 +39,23 @@
     sha256sum {{ fabric_cached_package }} /usr/bin/fabric-node /usr/bin/fabricctl >{{ fabric_checksums }}
   when: fabric_installed is changed
   changed_when: true
+
+# On a host without apt, fabric-node check reports the program if it is needed and missing.
+- name: Provide wireguard-go
+  when: fabric_config.encryption.userspace | default(fabric_encryption_userspace) in ['wireguard-go', '/usr/bin/wireguard-go']
+  block:
+    - name: Look for wireguard-go
+      ansible.builtin.shell: command -v wireguard-go || ! command -v apt-get
+      register: fabric_wireguard_go
+      check_mode: false
+      changed_when: fabric_wireguard_go.rc != 0
+      failed_when: false
+
+    - name: Install wireguard-go # noqa: no-handler
+      ansible.builtin.shell: |
+        set -e
+        umask 022
+        apt-get update
+        DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 wireguard-go
+      when: fabric_wireguard_go is changed
+      changed_when: true

@@ -10,11 +10,11 @@ use overlay::object::Kind;
 use overlay::view::View;
 use overlay::view::keys::ClusterKeys;
 
+use super::sources::StatusSources;
 use crate::api::types::encryption::{ClusterEncryption, EncryptionStatus, NodeEncryption, PeerEncryption};
 use crate::api::types::observe::PathMatrix;
 use crate::api::types::{Alarm, Condition, Object};
 use crate::display::node_names;
-use crate::status::sources::StatusSources;
 use crate::wallclock;
 
 /// WireGuard renews a session after two minutes, and rejects it after three.
