@@ -33,9 +33,7 @@ pub fn accepts(flow: &Flow, encrypted: bool) -> bool {
 pub fn check_arrival(walk: &Walk) -> Result<(), Reason> {
     // SAFETY: a reference is readable. Without the load, the verifier checks the whole pipeline once for each value.
     let encrypted = unsafe { core::ptr::read_volatile(&raw const walk.arrival.encrypted) };
-    accepts(&walk.flow, encrypted)
-        .then_some(())
-        .ok_or(Reason::NotEncrypted)
+    accepts(&walk.flow, encrypted).then_some(()).ok_or(Reason::NotEncrypted)
 }
 
 /// The encrypted tunnel that replaces `clear` for the flow, or `None` if the flow leaves in clear.
