@@ -9,8 +9,8 @@ use overlay::object::Kind;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::api::types::PeerState;
 use crate::api::types::error::ApiError;
+use crate::api::types::{Condition, PeerState};
 
 /// The display name of an object, such as `Network red/front`.
 pub(crate) fn title(kind: Kind, domain: &Label, name: &Label) -> String {
@@ -47,6 +47,18 @@ pub(crate) fn rfc3339(stamp: Stamp) -> String {
 pub(crate) fn node_names(nodes: &[NodeId], names: &BTreeMap<NodeId, Label>) -> Vec<String> {
     let name = |node: &NodeId| names.get(node).map_or_else(|| node.to_string(), ToString::to_string);
     nodes.iter().map(name).collect()
+}
+
+/// Replaces the IDs of nodes in the messages with their names, which the compiler of a domain does not know.
+pub(crate) fn name_nodes(conditions: &mut [Condition], names: &BTreeMap<NodeId, Label>) {
+    for condition in conditions {
+        let words = condition.message.split([' ', ',', ':']);
+        for node in Vec::from_iter(words.flat_map(str::parse::<NodeId>)) {
+            if let Some(name) = names.get(&node) {
+                condition.message = condition.message.replace(node.as_str(), name.as_str());
+            }
+        }
+    }
 }
 
 /// Converts a node's liveness to the API type.

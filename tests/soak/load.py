@@ -81,12 +81,13 @@ class Load:
 
     async def send_burst(self, path):
         started = time.monotonic()
-        url = f"http://{path.url_host}/page#[1-{BURST_SIZE}]"
-        parallel = ["-Z", "--parallel-immediate", "--parallel-max", BURST_SIZE, "-m", BURST_TIMEOUT]
+        size = round(BURST_SIZE * path.weight)
+        url = f"http://{path.url_host}/page#[1-{size}]"
+        parallel = ["-Z", "--parallel-immediate", "--parallel-max", size, "-m", BURST_TIMEOUT]
         # At normal priority, a busy machine would spread the burst over seconds.
         results = await self.curl("burst", path, *parallel, url, niceness=-10)
         self.recorder.log(f"  burst on {path} took {time.monotonic() - started:.1f} s")
-        if results != BURST_SIZE:
+        if results != size:
             raise lab.StepError(f"curl reported {results} requests of a burst on {path}")
 
     async def expect_rejection(self, client, addresses):

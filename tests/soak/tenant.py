@@ -18,6 +18,9 @@ REJECTED_PORT = 81
 API_HOST = "fab4"
 # The fields of a Domain that choose its tunnels.
 VXLAN, GENEVE, ENCRYPTED = dict(encapsulation="vxlan"), dict(encapsulation="geneve"), dict(encryption="required")
+# The encrypted tenant's load, relative to another's. Without the kernel's module, `wireguard-go` needs a quarter of two
+# cores for the full one, and a full burst overflows its socket buffer.
+ENCRYPTED_LOAD = 0.2
 
 
 @dataclass(frozen=True)
@@ -42,6 +45,7 @@ class Tenant:
 
     def __init__(self, name, index, tunnels):
         self.name, self.index, self.tunnels = name, index, tunnels
+        self.load = ENCRYPTED_LOAD if tunnels == ENCRYPTED else 1
         self.outside = Machine(f"{name}-outside", outside.remote(10 + index))
         self.guests = []
         self.client = self.add_guest("client", outside.MASQUERADING_HOST)
@@ -105,7 +109,7 @@ class Tenant:
         return self.dual_stack("host-mode", self.client, self.outside.addresses, 0.2)
 
     def dual_stack(self, name, client, addresses, weight=1):
-        return [Path(self.name, name, client, address, weight) for address in addresses]
+        return [Path(self.name, name, client, address, weight * self.load) for address in addresses]
 
 
 class NatTenant(Tenant):

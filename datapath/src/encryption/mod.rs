@@ -55,6 +55,8 @@ pub struct WantedEncryption {
     pub hosts: BTreeMap<NodeId, (Vtep, TunnelKeys)>,
     /// The hosts to which an encrypted tunnel has worked before. No domain that prefers encryption falls back for them.
     pub confirmed: BTreeSet<NodeId>,
+    /// The hosts that WireGuard should look for at their published address again, instead of where it last heard them.
+    pub silent: BTreeSet<NodeId>,
     /// The WireGuard implementation to run if the kernel has none.
     pub userspace: Option<PathBuf>,
 }

@@ -77,23 +77,25 @@ pub(super) struct Route {
 
 impl Update {
     /// The changes that give a device its key, and the other hosts' keys of the same epoch as peers. An endpoint is set
-    /// only with its address, because WireGuard learns the real one of a host behind NAT.
+    /// only with its address or for a silent host, because WireGuard learns the real one of a host behind NAT.
     pub(super) fn of(now: &Configuration, key: &TunnelKey, private: &PrivateKey, wanted: &WantedEncryption) -> Self {
         let keeps_key = now.private.as_ref() == Some(private);
         let mut stale = if keeps_key { now.peers.clone() } else { BTreeMap::new() };
         let mut peers = Vec::new();
-        for (vtep, keys) in wanted.hosts.values() {
+        for (host, (vtep, keys)) in &wanted.hosts {
             let Some(((local, remote), theirs)) = wanted.own.path_to(vtep).zip(keys.of_epoch(key.epoch)) else {
                 continue;
             };
-            let update = match stale.remove(&theirs.public) {
-                Some(peer) if peer.allowed == [remote.into()] && peer.keepalive == KEEPALIVE => continue,
-                Some(peer) if peer.allowed == [remote.into()] => PeerUpdate::Keepalive(KEEPALIVE),
+            let set = |keepalive| PeerUpdate::Set {
+                endpoint: SocketAddr::new(remote, theirs.port),
+                keepalive,
+            };
+            let update = match stale.remove(&theirs.public).filter(|it| it.allowed == [remote.into()]) {
+                Some(_) if wanted.silent.contains(host) => set(KEEPALIVE),
+                Some(peer) if peer.keepalive == KEEPALIVE => continue,
+                Some(_) => PeerUpdate::Keepalive(KEEPALIVE),
                 // A keepalive starts a handshake, and two that cross cost 5 s. One host therefore waits for its next pass.
-                _ => PeerUpdate::Set {
-                    endpoint: SocketAddr::new(remote, theirs.port),
-                    keepalive: flag(local < remote, KEEPALIVE),
-                },
+                None => set(flag(local < remote, KEEPALIVE)),
             };
             peers.push((theirs.public, update));
         }
@@ -211,6 +213,7 @@ mod tests {
                     .map(|&(it, epochs)| (host(it), (vtep(it), keys(it, epochs)))),
             ),
             confirmed: Default::default(),
+            silent: Default::default(),
             userspace: None,
         }
     }

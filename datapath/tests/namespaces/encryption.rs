@@ -31,6 +31,7 @@ fn encrypt(host: &Host, other: &Host, epochs: &[u64]) -> AppliedEncryption {
         keys: keys(host, epochs),
         hosts: [(other.node, (other.vtep(), published))].into(),
         confirmed: [].into(),
+        silent: [].into(),
         userspace: Some("wireguard-go".into()),
     })
 }

@@ -29,7 +29,7 @@ use crate::api::types::{
     UserRequest, UserRevoked,
 };
 use crate::cluster::{anchors, ca, upgrade, users};
-use crate::display::node_names;
+use crate::display::{name_nodes, node_names};
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_transfer, attach, detach};
 use crate::function;
@@ -56,6 +56,19 @@ pub(super) struct Node {
     pub(super) agent: Arc<Agent>,
     /// The reconciler's metrics.
     pub(super) work: WorkMetrics,
+}
+
+impl Node {
+    /// Adds the status that does not come from the objects' records.
+    async fn complete_status(&self, kind: Kind, objects: &mut [Object]) {
+        gateway::status::complete(&self.objects.context, kind, objects).await;
+        function::status::add_step_status(&self.objects.context, kind, objects).await;
+        encryption::add_conditions(&self.status, kind, objects);
+        let names = self.views.node_names();
+        for object in objects {
+            name_nodes(&mut object.status.conditions, &names);
+        }
+    }
 }
 
 #[async_trait]
@@ -134,17 +147,13 @@ impl Backend for Node {
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
         let mut objects = read::list(&self.objects, kind, domain)?;
-        gateway::status::complete(&self.objects.context, kind, &mut objects).await;
-        function::status::add_step_status(&self.objects.context, kind, &mut objects).await;
-        encryption::add_conditions(&self.status, kind, &mut objects);
+        self.complete_status(kind, &mut objects).await;
         Ok(objects)
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
-        gateway::status::complete(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
-        function::status::add_step_status(&self.objects.context, kind, std::slice::from_mut(&mut object)).await;
-        encryption::add_conditions(&self.status, kind, std::slice::from_mut(&mut object));
+        self.complete_status(kind, std::slice::from_mut(&mut object)).await;
         if kind == Kind::Domain && self.objects.membership.upgrade().agreed >= 7 {
             self.agent
                 .add_usage(domain, &self.objects.context.hosts(domain), &mut object.status)

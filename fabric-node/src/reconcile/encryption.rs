@@ -23,9 +23,12 @@ use crate::api::types::error::ApiError;
 use crate::config::{self, Config};
 use crate::display::node_names;
 use crate::encryption::key_file::KeyFile;
+use crate::encryption::rotation::awaited_hosts;
 
 /// Handshakes and drift have no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the endpoints of failed tunnels are set again. In between, WireGuard may learn one behind a NAT.
+const ENDPOINT_RESET_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reconciler's state of encryption.
 #[derive(Debug)]
@@ -37,6 +40,7 @@ pub(crate) struct Encryptor {
     pub(super) file: KeyFile,
     /// What is on disk.
     saved: KeyFile,
+    endpoints_reset: Instant,
     /// `None` while this host does not use encryption.
     pub(super) applied: watch::Sender<Option<AppliedEncryption>>,
 }
@@ -50,6 +54,7 @@ impl Encryptor {
             domains: BTreeSet::new(),
             saved: file.clone(),
             file,
+            endpoints_reset: Instant::now(),
             applied: watch::Sender::default(),
         }
     }
@@ -112,6 +117,11 @@ impl Reconciler {
         );
         let own = vteps.remove(&here).ok_or("this host has no tunnel address")?;
         let is_used = !self.encryptor.domains.is_empty() || !self.initial_sync.all_attempted();
+        let mut silent = BTreeSet::new();
+        if self.encryptor.endpoints_reset.elapsed() >= ENDPOINT_RESET_INTERVAL {
+            self.encryptor.endpoints_reset = Instant::now();
+            silent.clone_from(&self.unreachable.encrypted_down);
+        }
         let (settings, file) = (&self.encryptor.settings, &mut self.encryptor.file);
         file.set_epochs(&keys.needed_epochs(&Vec::from_iter(file.keys.keys().copied())));
         // While no domain is encrypted, a host without a key has only rebooted.
@@ -129,6 +139,7 @@ impl Reconciler {
             keys: own_keys.collect(),
             hosts: hosts.collect(),
             confirmed: file.confirmed.clone(),
+            silent,
             userspace: settings.userspace.clone(),
         };
         let applied = self
@@ -192,11 +203,12 @@ impl Reconciler {
         }
         let keys = self.views.keys();
         let epoch = self.encryptor.file.keys.keys().copied().fold(keys.epoch(), u64::max);
-        let behind = node_names(&Vec::from_iter(keys.behind(epoch)), &self.views.node_names());
-        if !behind.is_empty() {
+        if keys.behind(epoch).next().is_some() {
+            let applied = self.encryptor.applied.borrow();
+            let awaited = awaited_hosts(&keys, epoch, applied.as_ref());
             return Err(ApiError::refused(format!(
                 "the previous rotation still waits for {}: see `fabricctl encryption status`",
-                behind.join(", ")
+                node_names(&awaited, &self.views.node_names()).join(", ")
             )));
         }
         let problem = |it: &Encryptor| it.applied.borrow().as_ref()?.problem.clone();

@@ -15,6 +15,7 @@ use crate::api::types::encryption::{ClusterEncryption, EncryptionStatus, NodeEnc
 use crate::api::types::observe::PathMatrix;
 use crate::api::types::{Alarm, Condition, Object};
 use crate::display::node_names;
+use crate::encryption::rotation::awaited_hosts;
 use crate::wallclock;
 
 /// WireGuard renews a session after two minutes, and rejects it after three.
@@ -26,7 +27,7 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug)]
 pub(crate) struct Report {
     here: NodeId,
-    names: BTreeMap<NodeId, Label>,
+    pub(super) names: BTreeMap<NodeId, Label>,
     keys: ClusterKeys,
     /// `None` if this host does not use encryption.
     local: Option<AppliedEncryption>,
@@ -130,19 +131,8 @@ impl Report {
         }
     }
 
-    /// The hosts that have not switched to the newest keys, or else those that have not deleted their old one.
     fn rotation_waits_for(&self) -> Vec<String> {
-        let behind = self.named(self.keys.behind(self.keys.epoch()));
-        if !behind.is_empty() {
-            return behind;
-        }
-        self.named(
-            self.keys
-                .0
-                .iter()
-                .filter(|(_, it)| it.keys.len() > 1)
-                .map(|(host, _)| *host),
-        )
+        self.named(awaited_hosts(&self.keys, self.keys.epoch(), self.local.as_ref()).into_iter())
     }
 
     fn named(&self, hosts: impl Iterator<Item = NodeId>) -> Vec<String> {

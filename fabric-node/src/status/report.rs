@@ -21,7 +21,7 @@ use crate::api::types::{
     Alarm, Audit, ClusterStatus, Condition, Connections, DatapathStatus, Device, Direction, DomainStatus, Drop, Hook,
     Loss, LostPeer, NodeStatus, Path, Peer, PeerCounts, PeerState, SelfTest, Status, Underlay,
 };
-use crate::display::{node_names, peer_state};
+use crate::display::{name_nodes, node_names, peer_state};
 use crate::reconcile::applied::{AppliedDomain, AppliedState};
 use crate::reconcile::initial_sync::CUTOVER_TIMEOUT;
 use crate::reconcile::views::ViewReader;
@@ -204,6 +204,9 @@ fn domain(
     let view = seen.view?;
     let applied_domain = applied.domains.get(name);
     let here = applied_domain.map_or(0, |it| it.ports.len() - waiting_ports(it).len());
+    let mut conditions = applied_domain.map(conditions).unwrap_or_default();
+    conditions.extend(encryption.condition(&view));
+    name_nodes(&mut conditions, &encryption.names);
     Some(DomainStatus {
         name: name.to_string(),
         networks: view.networks.len(),
@@ -216,11 +219,7 @@ fn domain(
         here,
         programmed: applied_domain.is_some_and(|it| it.root == seen.root) && !applied.failures.contains_key(name),
         digest: seen.root.to_string(),
-        conditions: applied_domain
-            .into_iter()
-            .flat_map(conditions)
-            .chain(encryption.condition(&view))
-            .collect(),
+        conditions,
     })
 }
 

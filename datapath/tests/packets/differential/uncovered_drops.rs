@@ -9,7 +9,9 @@ use overlay::model;
 /// A drop reason, why it is not compared, the source of the file that tests it, and the test's name.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 22] = [
+const ELSEWHERE: [Row; 24] = [
+    encryption(Reason::NoEncryption),
+    encryption(Reason::NotEncrypted),
     (
         Reason::ConnectionQuota,
         "the model does not count connections",
@@ -118,6 +120,15 @@ const ELSEWHERE: [Row; 22] = [
         "probe_replies_are_rate_limited_per_peer",
     ),
 ];
+
+const fn encryption(reason: Reason) -> Row {
+    (
+        reason,
+        "the model has no WireGuard devices",
+        include_str!("../../namespaces/encryption.rs"),
+        "encrypted_tunnels_fail_closed_and_rotate_over_ipv4",
+    )
+}
 
 const fn nat(reason: Reason) -> Row {
     (

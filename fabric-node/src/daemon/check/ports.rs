@@ -48,16 +48,24 @@ async fn wireguard(config: &Config, node: Option<NodeId>) -> Outcome {
             "{port}/udp is also the port of the mesh or a tunnel: change encryption.port"
         ));
     }
-    if let Some(node) = node
-        && preflight::has_encryption(node).await.unwrap_or_default()
-    {
-        return Outcome::Ok(format!("{first}/udp and {second}/udp are in use by this node"));
-    }
+    let is_set_up = match node {
+        Some(node) => preflight::has_encryption(node).await.unwrap_or_default(),
+        None => false,
+    };
+    // The kernel's WireGuard has no process, and a process's name is cut short.
+    let program = config
+        .encryption
+        .userspace
+        .as_ref()
+        .and_then(|it| it.file_name()?.to_str());
+    let is_wireguard = |name: String| program.is_some_and(|it| it.starts_with(&name));
     let mut outcomes = ports
         .into_iter()
+        .filter(|port| !(is_set_up && holder("udp", *port).is_none_or(is_wireguard)))
         .map(|it| socket("udp", (Ipv4Addr::UNSPECIFIED, it).into(), "encryption.port", None));
     let failed = outcomes.find(|it| matches!(it, Outcome::Failed(_)));
-    failed.unwrap_or_else(|| Outcome::Ok(format!("{first}/udp and {second}/udp are free")))
+    let state = if is_set_up { "free or held by this node" } else { "free" };
+    failed.unwrap_or_else(|| Outcome::Ok(format!("{first}/udp and {second}/udp are {state}")))
 }
 
 async fn tunnel(port: u16, key: &str, node: Option<NodeId>) -> Outcome {

@@ -24,6 +24,8 @@ use self::streams::{NAMES, Streams, marker};
 use self::underlay::{Wiretap, has};
 use super::world::{HOSTS, World};
 
+type Event = fn(&Streams<'_>) -> Result<()>;
+
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("running_domain_converts_without_loss", converts),
@@ -71,6 +73,9 @@ fn converts(world: &World) -> Result<()> {
     wiretap.lacks("plaintext")?;
 
     replay_is_dropped(lab, &clear)?;
+    let wide = format!("{{kind: Network, domain: {domain}, name: wide, spec: {{subnets: [10.99.0.0/24], mtu: 1430}}}}");
+    ensure!(lab.apply("fab1", &wide)?.status.success());
+    site.shows("describe network wide", &["MtuTooLarge", "the underlay of fab"])?;
     contains(&site.ctl("fab2", "trace one three icmp")?, &["encrypted by WireGuard"])?;
     contains(&text(lab, "fab2", "status")?, &["to 2 of 2 peers"])?;
     contains(&text(lab, "fab2", "peers")?, &["encrypted"])?;
@@ -105,7 +110,8 @@ fn never_in_clear(world: &World) -> Result<()> {
     streams.encrypt("required")?;
     settle(lab, "status")?;
     let wiretap = Wiretap::start(lab)?;
-    let events: [(&str, fn(&Streams<'_>) -> Result<()>); 5] = [
+    let events: [(&str, Event); 6] = [
+        ("wrong peer ports", wrong_ports),
         ("rotation", rotation),
         ("deleted devices", deleted_devices),
         ("missing key", missing_key),
@@ -140,10 +146,10 @@ fn rotation(streams: &Streams<'_>) -> Result<()> {
         lab.ctl("fab2", &["encryption", "rotate"])?;
         eventually("the others switch", || {
             let state = text(lab, "fab1", "peers")? + &text(lab, "fab1", "status")?;
-            contains(&state, &["UDP port 7793 and 7792", "rotation waits for", "fab3"])
+            contains(&state, &["UDP port 7793 and 7792", "rotation waits for fab3"])
         })?;
         let refused = lab.try_ctl("fab1", &["encryption", "rotate"])?;
-        contains(&String::from_utf8(refused.stderr)?, &["still waits for", "fab3"])?;
+        contains(&String::from_utf8(refused.stderr)?, &["still waits for fab3:"])?;
         simulate_other_build(lab, "fab3")?;
         lab.sh(&["start", "fab3"])?;
         settle(lab, "status")
@@ -155,6 +161,20 @@ fn rotation(streams: &Streams<'_>) -> Result<()> {
     let devices = in_private_namespace(lab, "fab3", "ip -o link")?;
     ensure!(devices.matches("fabw").count() == 1, "{devices}");
     Ok(())
+}
+
+/// Two hosts have learned ports from a NAT that is gone, so neither hears from the other.
+fn wrong_ports(streams: &Streams<'_>) -> Result<()> {
+    let lab = &streams.site.world.lab;
+    output(&lab.netns("underlay"), "ip link set fab2 nomaster")?;
+    for (host, peer) in [("fab2", "192.0.2.3"), ("fab3", "192.0.2.2")] {
+        let endpoints = in_private_namespace(lab, host, &format!("wg show {} endpoints", wireguard(lab, host)?))?;
+        let line = endpoints.lines().find(|it| it.contains(peer)).context("no peer")?;
+        let key = line.split_whitespace().next().context("no key")?;
+        let command = format!("wg set {} peer {key} endpoint {peer}:9", wireguard(lab, host)?);
+        in_private_namespace(lab, host, &command)?;
+    }
+    output(&lab.netns("underlay"), "ip link set fab2 master br0").map(drop)
 }
 
 /// The daemons repair both kinds of device.
@@ -193,6 +213,8 @@ fn missing_key(streams: &Streams<'_>) -> Result<()> {
         &["encryption-failed", "cannot listen on UDP port"],
     )?;
     contains(&text(lab, "fab1", "encryption status")?, &["fab3 (no-key)"])?;
+    contains(&check(lab, "fab3")?, &["7792/udp is used by"])?;
+    contains(&check(lab, "fab2")?, &["7793/udp are free or held by this node"])?;
     let trace = lab.try_ctl("fab2", &["trace", "one", "two", "icmp", "-d", streams.domain()])?;
     contains(&String::from_utf8(trace.stdout)?, &["no_encryption"])?;
     drop(ports);
@@ -277,6 +299,16 @@ fn text(lab: &Lab, host: &str, arguments: &str) -> Result<String> {
     )?)
 }
 
+fn check(lab: &Lab, host: &str) -> Result<String> {
+    let config = lab.host_folder(host).join("config.toml");
+    let checked = lab
+        .program(host, "fabric-node")
+        .args(["check", "--config"])
+        .arg(config)
+        .output()?;
+    Ok(String::from_utf8(checked.stdout)?)
+}
+
 fn in_private_namespace(lab: &Lab, host: &str, command: &str) -> Result<String> {
     let node = fs::read_dir(lab.host_folder(host).join("bpf/fabric"))?
         .next()
@@ -290,11 +322,13 @@ fn in_private_namespace(lab: &Lab, host: &str, command: &str) -> Result<String> 
     )
 }
 
-fn delete_wireguard(lab: &Lab, host: &str) -> Result<()> {
+/// The name of a host's WireGuard device.
+fn wireguard(lab: &Lab, host: &str) -> Result<String> {
     let listed = in_private_namespace(lab, host, "ip -br link")?;
-    let name = listed
-        .split_whitespace()
-        .find(|it| it.starts_with("fabw"))
-        .context("no device")?;
-    in_private_namespace(lab, host, &format!("ip link delete {name}")).map(drop)
+    let name = listed.split_whitespace().find(|it| it.starts_with("fabw"));
+    name.map(str::to_owned).context("no device")
+}
+
+fn delete_wireguard(lab: &Lab, host: &str) -> Result<()> {
+    in_private_namespace(lab, host, &format!("ip link delete {}", wireguard(lab, host)?)).map(drop)
 }
