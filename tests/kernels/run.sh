@@ -3,7 +3,7 @@
 #
 #   tests/kernels/run.sh [--all] [6.1] [6.12]
 #
-# By default a few tests run on 6.1. With --all, many more run on both kernels.
+# By default one test runs on 6.1. With --all, many more run on both kernels.
 #
 # On each kernel: every program loads, within the verifier's limits with room to spare (`fabric-verify`); it does what packet
 # tables say; it attaches (clsact on 6.1, tcx on 6.12) and carries UDP and TCP between namespaces on two hosts;
@@ -17,9 +17,8 @@ readonly LIMIT_SECONDS=${FABRIC_KERNEL_SECONDS:-2400}
 readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp_tunnel vxlan geneve
     libcrc32c sctp garp mrp 8021q libchacha chacha-x86_64 poly1305-x86_64 libchacha20poly1305 libcurve25519-generic
     curve25519-x86_64 wireguard)
-# The default tests, by part of their names: random packets against the model, and real traffic in clear and through the
-# WireGuard module. Loading the programs under emulation takes most of each test's time.
-readonly PACKETS=(differential::programs_match nat::programs_translate)
+# The default test, by part of its name: real traffic in clear and through the WireGuard module. Loading the programs under
+# emulation takes most of each test's time.
 readonly NAMESPACES=(rotate_over_ipv4)
 # With --all, these too, and all of `packets`. All of the others would take too long.
 readonly WIRE=(geneve_device unresolved_next_hop filters_sctp tagged_frames on_one_host non_linear_tap_frames_are_forwarded
@@ -130,8 +129,7 @@ for module in ${MODULES[*]}; do
 done
 ip link set lo up
 echo "kernel \$(uname -r)"
-fabric-verify && packets --test-threads 1 --skip an_hour ${packets[*]} &&
-    ${wire[*]:+wire --test-threads 2 --include-ignored ${wire[*]} &&}
+fabric-verify && ${all:+packets --test-threads 1 --skip an_hour && wire --test-threads 2 --include-ignored ${WIRE[*]} &&}
     namespaces --test-threads 2 --include-ignored ${namespaces[*]} && echo $SUCCESS
 poweroff -f
 INIT
@@ -171,9 +169,9 @@ boot_all() {
     return "$failed"
 }
 
-packets=("${PACKETS[@]}") wire=() namespaces=("${NAMESPACES[@]}") default_series=(6.1)
+all='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
-    packets=() wire=("${WIRE[@]}") namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
+    all=yes namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
     shift
 fi
 need
@@ -185,6 +183,6 @@ programs=$(executables)
 [[ $(wc -l <<<"$programs") -eq 4 ]] || fail "cargo built something else than expected: $programs"
 every_part_names_a_test namespaces "${NAMESPACES[@]}" "${MORE_NAMESPACES[@]}"
 every_part_names_a_test wire "${WIRE[@]}"
-every_part_names_a_test packets an_hour "${PACKETS[@]}"
+every_part_names_a_test packets an_hour
 boot_all "${series[@]}"
 say "all kernels hold: ${series[*]}"
