@@ -17,14 +17,15 @@ readonly INSTRUCTION_ROWS=(
     'nat:packet - source NAT, 64-byte packet'
     'nat:connection - source NAT, short connection'
 )
-readonly SETUPS=(raw minimal ovn fabric)
+readonly SETUPS=(raw minimal ovn fabric wireguard encrypted)
 
 instructions_usage() {
     cat <<'USAGE'
-usage: tests/bench.sh instructions [--setups raw,minimal,ovn,fabric] [--rows ROW,…] [--profile symbols,lookups,memory]
+usage: tests/bench.sh instructions [--setups SETUP,…] [--rows ROW,…] [--profile symbols,lookups,memory]
                                    [--rounds 1] [--seconds 120] [--json FILE] [--markdown FILE]
 Counts instructions per operation in a QEMU guest, and prints Fabric/OVN beside each goal. Machine load has no effect.
---setups   only these: a raw veth, the minimal eBPF tunnel, OVN with the kernel datapath, Fabric
+--setups   only these: raw, a veth; minimal, an eBPF tunnel; ovn, with the kernel datapath; fabric; wireguard, the bare
+           kernel module; encrypted, Fabric with that module
 --rows     only these: idle, round-trip, packet, connection, megabyte; for OVN and Fabric also balancer:OPERATION and
            nat:OPERATION, where OPERATION is round-trip, packet or connection
 --profile  also print for each row: symbols, the instructions by function; lookups, the eBPF map operations by table;
@@ -49,7 +50,7 @@ instructions() {
             *) others+=("$1") && shift ;;
         esac
     done
-    [[ "$setups " =~ ^((raw|minimal|ovn|fabric) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
+    [[ "$setups " =~ ^((raw|minimal|ovn|fabric|wireguard|encrypted) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
     [[ $profile =~ ^((symbols|lookups|memory)(,|$))*$ ]] || usage_error "--profile takes symbols, lookups and memory"
     prepare_rows instructions "${INSTRUCTION_ROWS[*]%% *}" "${others[@]}"
     "$repo/deploy/setup.sh" --for vm
@@ -62,7 +63,8 @@ instructions() {
             boot_guest "$setup" "$kernel"
         done
     done
-    add_ovn_ratios
+    add_ratios fabric ovn
+    add_ratios wireguard encrypted
     mapfile -t goals < <(instruction_goals)
     report_goals "{\"kernel\": \"$(ls "$kernel/lib/modules")\", \"seconds\": $seconds}" "${goals[@]}"
 }
@@ -76,7 +78,10 @@ guest_image() {
     case $1 in
         minimal) programs+=("$(tool fabric-minimal)") commands+=(jq) ;;
         ovn) modules+=(vport-geneve) && add_ovn "$root" ;;
-        fabric) programs+=("$(tool fabric-node)" "$(tool fabricctl)") commands+=(bpftool) modules+=(vxlan geneve sch_ingress cls_bpf tun) ;;
+        fabric | encrypted)
+            programs+=("$(tool fabric-node)" "$(tool fabricctl)") commands+=(bpftool) modules+=(vxlan geneve sch_ingress cls_bpf tun)
+            ;;&
+        wireguard | encrypted) commands+=(wg) modules+=(wireguard) ;;
     esac
     [[ $profile != *symbols* ]] || commands+=(perf)
     mapfile -t -O "${#programs[@]}" programs < <(type -P "${commands[@]}")
@@ -129,11 +134,11 @@ boot_guest() {
     sed -n 's/^sample //p' "$log" >>"$samples"
 }
 
-# Divides each of Fabric's samples by OVN's of the same round.
-add_ovn_ratios() {
-    awk '{ split($1, name, "@"); round = ++count[$1]; value[$1, round] = $2 }
-         (name[1] "@fabric", round) in value && (name[1] "@ovn", round) in value && name[2] ~ /fabric|ovn/ {
-             print name[1] "@fabric/ovn", value[name[1] "@fabric", round] / value[name[1] "@ovn", round] }' "$samples" >"$samples.ratios"
+# add_ratios SETUP BASE: divides each sample of one set-up by the other's of the same round.
+add_ratios() {
+    awk -v setup="$1" -v base="$2" '{ split($1, name, "@"); round = ++count[$1]; value[$1, round] = $2 }
+         (name[1] "@" setup, round) in value && (name[1] "@" base, round) in value && (name[2] == setup || name[2] == base) {
+             print name[1] "@" setup "/" base, value[name[1] "@" setup, round] / value[name[1] "@" base, round] }' "$samples" >"$samples.ratios"
     cat "$samples.ratios" >>"$samples"
 }
 
@@ -144,5 +149,6 @@ instruction_goals() {
             echo "$row@$setup - - $what: $setup, 1,000 instructions"
         done
         echo "$row@fabric/ovn <= $goal $what: fabric / ovn"
+        echo "$row@wireguard/encrypted - - $what: wireguard / encrypted"
     done < <(printf '%s\n' "${INSTRUCTION_ROWS[@]}")
 }

@@ -20,7 +20,7 @@ echo guest >/etc/hostname
 echo root:x:0:0::/tmp:/bin/sh >/etc/passwd
 set -euo pipefail
 trap '(($? == 0)) || tail -n 5 /run/*/*.log || true; poweroff -f' EXIT
-for part in say ways fabric ovn profile; do
+for part in say ways fabric ovn encryption profile; do
     # shellcheck source=/dev/null
     source "/bench/$part.sh"
 done
@@ -35,14 +35,14 @@ declare -rA LOAD=(
 )
 # Each row has its own port, so that it does not meet another row's closed connections.
 declare -rA PORT=([round-trip]=5001 [packet]=5002 [connection]=5003 [megabyte]=5004)
-id=guest samples=/tmp/samples
+id=guest samples=/tmp/samples mtu=$WORKLOAD_MTU
 
 main() {
     local row name
     while read -r name; do insmod "/modules/$name"; done </modules/order
     "make_$setup"
     for name in "${client[$setup]}" "${server[$setup]}"; do
-        ip -n "$name" link set eth0 mtu "$WORKLOAD_MTU"
+        ip -n "$name" link set eth0 mtu "$mtu"
     done
     use_path plain
     ! has_policy || check_policy
