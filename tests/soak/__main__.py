@@ -11,7 +11,7 @@ import traceback
 from contextlib import suppress
 from random import Random
 
-from . import bulk, checks, guest, lab, machine, outside
+from . import bulk, checks, guest, lab, machine, outside, wireguard
 from .connections import Connection, LongConnections, outcome
 from .events import Events
 from .load import Load
@@ -47,6 +47,7 @@ class Soak:
         started = time.monotonic()
         async with asyncio.TaskGroup() as group:
             generators = [group.create_task(generator) for generator in self.load.generators()]
+            generators.append(group.create_task(wireguard.tune_periodically()))
             await self.run_schedule(started + self.seconds)
             await self.connections.verify(lambda _: True)
             for generator in generators:

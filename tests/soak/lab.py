@@ -4,9 +4,7 @@ import asyncio
 import ctypes
 import json
 import os
-import shutil
 import subprocess
-import tempfile
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -18,8 +16,6 @@ LAB_ID = f"t{os.getpid()}-soak"
 LAB_SH = [REPO / "deploy/lab.sh", "--id", LAB_ID]
 STATE = Path("/run/fabric-lab") / LAB_ID
 FILES = STATE / "soak"
-# Not in STATE, which may be mounted `noexec`.
-WRAPPERS = Path(tempfile.gettempdir()) / LAB_ID
 HOSTS = ["fab1", "fab2", "fab3", "fab4"]
 CLONE_NEWNET = 0x40000000
 
@@ -34,18 +30,13 @@ class StepError(Exception):
 
 async def up():
     # On a shared disk, one slow fsync would stall all four hosts at once.
-    os.environ.update(FABRIC_BIN=str(BINARIES), FABRIC_TMPFS="1", PATH=f"{WRAPPERS}:{os.environ['PATH']}")
+    os.environ.update(FABRIC_BIN=str(BINARIES), FABRIC_TMPFS="1")
     await lab_sh("up", "--hosts", len(HOSTS), "--empty")
     FILES.mkdir()
-    # It stands in for the kernel, which does not wait behind the load either.
-    WRAPPERS.mkdir()
-    (WRAPPERS / "wireguard-go").write_text('#!/bin/sh\nexec nice -n -15 /usr/bin/wireguard-go "$@"\n')
-    (WRAPPERS / "wireguard-go").chmod(0o755)
 
 
 async def down():
     await stop(children)
-    shutil.rmtree(WRAPPERS, ignore_errors=True)
     batch = "".join(f"netns delete {netns(name)}\n" for name in namespaces)
     subprocess.run(["ip", "-force", "-batch", "-"], input=batch, text=True)
     if STATE.exists():

@@ -19,7 +19,7 @@ API_HOST = "fab4"
 # The fields of a Domain that choose its tunnels.
 VXLAN, GENEVE, ENCRYPTED = dict(encapsulation="vxlan"), dict(encapsulation="geneve"), dict(encryption="required")
 # The encrypted tenant's load, relative to another's. Without the kernel's module, `wireguard-go` needs a quarter of two
-# cores for the full one, and a full burst overflows its socket buffer.
+# cores for the full one.
 ENCRYPTED_LOAD = 0.2
 
 
