@@ -100,6 +100,16 @@ while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
     on 1 'systemd-analyze security --threshold 40 fabric-node' | tail -n 1
 }
 
+# The workloads' domain stays encrypted for the later scenarios.
+encryption() {
+    eventually 1 "fabricctl get domain red -o yaml | sed 's/^spec:/&\n  encryption: required/' | fabricctl apply --wait -f -"
+    eventually 1 'fabricctl encryption status --wait'
+    pings 1 2
+    without_loss expect 1 'fabricctl encryption rotate --wait --timeout 10m'
+    reports 2 status '.encryption | .epoch == 2 and .encrypted_peers == 1 and .userspace == false'
+    reports 2 'get domain red' '.spec.encryption == "required"'
+}
+
 reboot_restores_forwarding() {
     expect 2 'systemd-run --on-active 1 --timer-property AccuracySec=1 systemctl reboot'
     eventually 2 'test ! -e /run/netns && systemctl is-active fabric-node'
@@ -137,7 +147,7 @@ remove_and_purge() {
 }
 
 isolate
-for scenario in boot package_to_ping sandbox reboot_restores_forwarding upgrade configuration_error remove_and_purge; do
+for scenario in boot package_to_ping sandbox encryption reboot_restores_forwarding upgrade configuration_error remove_and_purge; do
     say "$scenario"
     "$scenario"
 done
