@@ -13,7 +13,7 @@ use crate::ctl::output::tables::grid;
 
 const PATH: &str = "/v1/encryption";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const UNUSED: &str = "no node has a key: set `encryption` on a Domain";
+const UNUSED: &str = "no node has a key: set `encryption` on a Domain, or see the alarms in `fabricctl status`";
 
 /// Runs the command and returns the resulting state.
 pub(super) async fn run(client: &Client, command: EncryptionCommand) -> Result<ClusterEncryption, Problem> {
