@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import time
 
 from . import lab
@@ -9,6 +10,8 @@ from .machine import PAGE_BYTES
 from .tenant import REJECTED_PORT, Path
 
 TOTAL_RATES = {"http": 500, "dns": 1000}
+# At the full rates, a debug build's daemons saturate two cores and fall seconds behind.
+SHORT_RUN_SHARE = 0.4
 TFTP_PATHS = {"snat", "internal-lb"}
 TFTP_RATE = 0.5
 BURST_SIZE = 300
@@ -40,9 +43,10 @@ class Load:
     def generators(self):
         """Yields coroutines that run until they are cancelled."""
         total_weight = sum(path.weight for path in self.paths)
+        share = 1 if self.long else SHORT_RUN_SHARE
         for path in self.paths:
             for kind, rate in TOTAL_RATES.items():
-                self.rates[kind, path] = rate * path.weight / total_weight
+                self.rates[kind, path] = share * rate * path.weight / total_weight
             yield self.fetch_steadily("http", path)
             yield self.resolve(path)
             if path.name in TFTP_PATHS:
@@ -121,7 +125,7 @@ class Load:
         queries = lab.FILES / "queries"
         if not queries.exists():
             queries.write_text("soak.test A\n")
-        options = f"-v -c 8 -q 1000 -l 1000000 -t {DNS_TIMEOUT} -Q {round(self.rates['dns', path])}"
+        options = f"-v -c 8 -q 1000 -l 1000000 -t {DNS_TIMEOUT} -Q {math.ceil(self.rates['dns', path])}"
         async for line in output(path, "dnsperf", "-s", path.address, "-d", queries, *options.split()):
             match line.split():
                 case [">", "T", *_]:
