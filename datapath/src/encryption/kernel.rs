@@ -74,6 +74,7 @@ fn peer((public, update): &(PublicKey, PeerUpdate)) -> WireguardPeerParsed {
     match *update {
         PeerUpdate::Remove => peer.flags = Some(vec![WireguardParsedPeerFlags::RemoveMe]),
         PeerUpdate::Keepalive(seconds) => peer.persistent_keepalive = Some(seconds),
+        PeerUpdate::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
         PeerUpdate::Set { endpoint, keepalive } => {
             (peer.endpoint, peer.persistent_keepalive) = (Some(endpoint), Some(keepalive));
             peer.flags = Some(vec![WireguardParsedPeerFlags::ReplaceAllowedIps]);

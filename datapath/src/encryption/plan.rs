@@ -51,6 +51,8 @@ pub(super) enum PeerUpdate {
         keepalive: u16,
     },
     Keepalive(u16),
+    /// Leaves the allowed address alone: WireGuard drops packets while it replaces one.
+    Endpoint(SocketAddr),
 }
 
 /// A WireGuard device that is ready.
@@ -86,16 +88,16 @@ impl Update {
             let Some(((local, remote), theirs)) = wanted.own.path_to(vtep).zip(keys.of_epoch(key.epoch)) else {
                 continue;
             };
-            let set = |keepalive| PeerUpdate::Set {
-                endpoint: SocketAddr::new(remote, theirs.port),
-                keepalive,
-            };
+            let endpoint = SocketAddr::new(remote, theirs.port);
             let update = match stale.remove(&theirs.public).filter(|it| it.allowed == [remote.into()]) {
-                Some(_) if wanted.silent.contains(host) => set(KEEPALIVE),
-                Some(peer) if peer.keepalive == KEEPALIVE => continue,
-                Some(_) => PeerUpdate::Keepalive(KEEPALIVE),
+                Some(peer) if peer.keepalive != KEEPALIVE => PeerUpdate::Keepalive(KEEPALIVE),
+                Some(_) if wanted.silent.contains(host) => PeerUpdate::Endpoint(endpoint),
+                Some(_) => continue,
                 // A keepalive starts a handshake, and two that cross cost 5 s. One host therefore waits for its next pass.
-                None => set(flag(local < remote, KEEPALIVE)),
+                None => PeerUpdate::Set {
+                    endpoint,
+                    keepalive: flag(local < remote, KEEPALIVE),
+                },
             };
             peers.push((theirs.public, update));
         }
@@ -249,6 +251,22 @@ mod tests {
         let expected = expected.map(|(number, update)| (key(number, 1).public, update));
         assert_eq!(BTreeMap::from_iter(update.peers), expected.into());
         assert_eq!((update.private, update.port), (None, None));
+    }
+
+    #[test]
+    fn silent_host_keeps_its_allowed_address() {
+        let now = Configuration {
+            private: Some(private(2, 1)),
+            port: 7792,
+            peers: [peer(4, 1, KEEPALIVE, SHAKEN)].into(),
+        };
+        let mut wanted = wanted(&[(4, &[1])]);
+        wanted.silent.insert(host(4));
+        let update = Update::of(&now, &key(2, 1), &private(2, 1), &wanted);
+        assert_eq!(
+            update.peers,
+            [(key(4, 1).public, PeerUpdate::Endpoint((ip(4), 7792).into()))]
+        );
     }
 
     #[test]

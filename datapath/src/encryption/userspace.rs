@@ -85,6 +85,7 @@ pub(super) async fn write(name: &str, update: &Update) -> Result<(), Error> {
         match change {
             PeerUpdate::Remove => line("remove", &true),
             PeerUpdate::Keepalive(seconds) => line("persistent_keepalive_interval", seconds),
+            PeerUpdate::Endpoint(endpoint) => line("endpoint", endpoint),
             PeerUpdate::Set { endpoint, keepalive } => {
                 line("endpoint", endpoint);
                 line("replace_allowed_ips", &true);

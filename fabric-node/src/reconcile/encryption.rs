@@ -23,7 +23,7 @@ use crate::api::types::error::ApiError;
 use crate::config::{self, Config};
 use crate::display::node_names;
 use crate::encryption::key_file::KeyFile;
-use crate::encryption::rotation::awaited_hosts;
+use crate::encryption::rotation::{Retirement, awaited_hosts};
 
 /// Handshakes and drift have no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +40,7 @@ pub(crate) struct Encryptor {
     pub(super) file: KeyFile,
     /// What is on disk.
     saved: KeyFile,
+    retirement: Retirement,
     endpoints_reset: Instant,
     /// `None` while this host does not use encryption.
     pub(super) applied: watch::Sender<Option<AppliedEncryption>>,
@@ -54,6 +55,7 @@ impl Encryptor {
             domains: BTreeSet::new(),
             saved: file.clone(),
             file,
+            retirement: Retirement::default(),
             endpoints_reset: Instant::now(),
             applied: watch::Sender::default(),
         }
@@ -123,7 +125,8 @@ impl Reconciler {
             silent.clone_from(&self.unreachable.encrypted_down);
         }
         let (settings, file) = (&self.encryptor.settings, &mut self.encryptor.file);
-        file.set_epochs(&keys.needed_epochs(&Vec::from_iter(file.keys.keys().copied())));
+        let epochs = Vec::from_iter(file.keys.keys().copied());
+        file.set_epochs(&self.encryptor.retirement.kept_epochs(&keys, &epochs, Instant::now()));
         // While no domain is encrypted, a host without a key has only rebooted.
         file.confirmed
             .retain(|host| vteps.contains_key(host) && (is_used || keys.0.contains_key(host)));

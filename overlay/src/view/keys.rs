@@ -4,7 +4,8 @@
 //!
 //! 1. One host publishes a key of the next epoch, and every host that sees it does the same.
 //! 2. A host switches a tunnel to the new keys once they have completed a handshake, and says when it has switched all.
-//! 3. When all hosts have said so, each deletes its old key. A host whose daemon is down thus keeps its tunnels.
+//! 3. When all hosts have said so, each deletes its old key, after a pause for packets in flight. A host whose daemon
+//!    is down thus keeps its tunnels.
 
 use std::collections::BTreeMap;
 use std::fmt;
