@@ -115,7 +115,7 @@ class Events:
         await lab.add_namespace(container.name)
         self.recorder.containers.add(container)
         await cni("ADD", tenant, host, container)
-        path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses))
+        path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses), tenant.load)
         await self.load.burst(path)
         await self.recorder.sample()
         await cni("DEL", tenant, host, container)
