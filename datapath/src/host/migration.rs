@@ -35,13 +35,11 @@ impl Datapath {
         });
         let (maps, now) = (&self.state.maps, seconds());
         let found = snapshot(&[&maps.crowded, &maps.half_open], &maps.connections, |map| {
-            let mut entries = map.read_all()?;
-            entries.retain(|(key, entry)| {
+            map.read_matching(|key, entry| {
                 Some(key.domain) == domain
                     && !is_expired(*entry, now)
                     && (covers(prefixes, key.source) || covers(prefixes, key.destination))
-            });
-            Ok(entries)
+            })
         })?;
         Ok(Vec::from_iter(found.into_iter().map(|(key, entry)| {
             TrackedConnection {
@@ -91,14 +89,11 @@ impl Datapath {
         });
         let maps = &self.state.maps;
         let all = snapshot(&[&maps.nat_crowded, &maps.nat_half_open], &maps.translations, |map| {
-            let mut entries = map.read_all()?;
-            entries.retain(|(_, entry)| Some(entry.domain) == domain);
-            Ok(entries)
+            map.read_matching(|key, entry| Some(entry.domain) == domain && covers(prefixes, workload_of(key, entry)))
         })?;
         let own = all.iter().filter(|(key, entry)| {
             entry.flags & TRANSLATION_REPLY == 0
                 && (entry.opposite.domain != 0 || key.protocol == TCP)
-                && covers(prefixes, workload_of(key, entry))
                 && all.get(&entry.opposite).is_some_and(|it| it.opposite == **key)
         });
         Ok(own
@@ -113,19 +108,22 @@ impl Datapath {
 
     /// The recently closed SNAT connections with a source port in one of the blocks, newest first.
     pub fn export_closed(&self, blocks: &[PortBlock]) -> Result<Vec<ClosedConnection>, Error> {
-        let (all, now) = (self.state.maps.time_wait.read_all()?, milliseconds());
         let ports: HashSet<u32> = blocks
             .iter()
             .flat_map(|it| (it.first.into()..).take(it.size.into()))
             .collect();
-        let own = all.into_iter().filter(|(key, _)| ports.contains(&(key.ports >> 16)));
-        let closed = own.map(|(TimeWaitKey { addresses, ports }, fin)| ClosedConnection {
-            age: now.wrapping_sub(fin.time),
-            addresses,
-            ports,
-            sequence: fin.sequence,
-            timestamp: fin.timestamp,
-        });
+        let time_wait = &self.state.maps.time_wait;
+        let own = time_wait.read_matching(|key, _| ports.contains(&(key.ports >> 16)))?;
+        let now = milliseconds();
+        let closed = own
+            .into_iter()
+            .map(|(TimeWaitKey { addresses, ports }, fin)| ClosedConnection {
+                age: now.wrapping_sub(fin.time),
+                addresses,
+                ports,
+                sequence: fin.sequence,
+                timestamp: fin.timestamp,
+            });
         let mut closed = Vec::from_iter(closed.filter(|it| it.age < TIME_WAIT_LENGTH));
         closed.sort_unstable();
         Ok(closed)
@@ -163,11 +161,10 @@ impl Datapath {
             &self.state.maps,
         );
         let own = snapshot(&[&maps.step_crowded, &maps.step_half_open], &maps.step_flows, |map| {
-            map.read_all()
-        })?
-        .into_iter()
-        .filter(|(key, _)| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source));
+            map.read_matching(|key, _| Some(key.tuple.domain) == domain && covers(prefixes, key.tuple.source))
+        })?;
         Ok(own
+            .into_iter()
             .map(|(key, it)| TrackedStep {
                 key: (tuple(&key.tuple), key.step),
                 connection: tuple(&it.connection),
@@ -272,11 +269,12 @@ fn snapshot<M, K: Eq + Hash, V>(
 }
 
 /// If a connection is both in the maps and in `new`, in either direction, removes the less recently seen entry.
-/// Conntrack GC corrects the quota counters later.
+/// All of `new` is in one domain. Conntrack GC corrects the quota counters later.
 fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
+    let domain = new.keys().next().map(|key| key.domain);
     for map in [&maps.crowded, &maps.half_open, &maps.connections] {
         let mut outdated = Vec::new();
-        for (key, local) in map.read_all()? {
+        for (key, local) in map.read_matching(|key, _| Some(key.domain) == domain)? {
             for same in [key, key.reversed()] {
                 match new.get(&same) {
                     Some(imported) if elapsed(imported.seen, local.seen) > 0 => drop(new.remove(&same)),

@@ -435,11 +435,12 @@ async fn stop_signal((terminate, interrupt): &mut (Signal, Signal)) {
 /// The handler for RPCs from other nodes. It returns an error until startup has set `context`.
 fn handler(context: Arc<OnceLock<Context>>, agent: Arc<OnceLock<Arc<Agent>>>) -> CallHandler {
     const STARTING: &str = "the node is starting";
+    let exports = Arc::<rpc::Exports>::default();
     Arc::new(move |_from, request| {
-        let (context, agent) = (context.get().cloned(), agent.get().cloned());
+        let (context, agent, exports) = (context.get().cloned(), agent.get().cloned(), exports.clone());
         Box::pin(async move {
             let context = context.ok_or(STARTING)?;
-            rpc::serve(&context, &request, |call| async move {
+            rpc::serve(&context, &exports, &request, |call| async move {
                 agent.ok_or(STARTING)?.answer(&call).await
             })
             .await

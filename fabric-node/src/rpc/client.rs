@@ -14,6 +14,7 @@ use overlay::function::Digest;
 use overlay::view::edge::PortBlock;
 use tokio::time::Instant;
 
+use super::pages::Exports;
 use super::server;
 use super::wire::{self, Request, Response, WireError};
 use crate::api::types::edge::Report;
@@ -149,7 +150,7 @@ impl<'a> Client<'a> {
     async fn call(self, request: Request) -> Result<Response, RpcError> {
         let membership = &self.context.membership;
         if self.host == membership.id() {
-            let response = server::handle(self.context, request).await;
+            let response = server::handle(self.context, &Exports::default(), request).await;
             return response.map_err(|error| RpcError::Local(error.message));
         }
         let response = membership

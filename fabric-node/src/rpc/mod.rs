@@ -2,11 +2,13 @@
 
 mod client;
 mod confirm;
+mod pages;
 mod server;
 mod wire;
 
 pub(crate) use self::client::{Client, observe};
 pub(crate) use self::confirm::confirm;
+pub(crate) use self::pages::Exports;
 pub(crate) use self::server::serve;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::wire::fuzz_decode;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::wire::{self, CONNECTIONS_PAGE, Request, Response, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
+use super::pages::{Exports, PageRequest};
+use super::wire::{self, CONNECTIONS_PAGE, Request, Response};
 use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::gateways;
@@ -16,19 +17,22 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Answers an encoded request. The calls of traces and captures go to `observe`.
 pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>>(
     context: &Context,
+    exports: &Exports,
     request: &[u8],
     observe: impl FnOnce(Bytes) -> Reply,
 ) -> Result<Bytes, String> {
     match wire::decode(request).map_err(|error| error.to_string())? {
         Request::Observe(call) => observe(call).await,
         request => {
-            let response = handle(context, request).await.map_err(|error| error.to_string())?;
+            let response = handle(context, exports, request)
+                .await
+                .map_err(|error| error.to_string())?;
             wire::encode(&response).map_err(|error| error.to_string())
         }
     }
 }
 
-pub(super) async fn handle(context: &Context, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn handle(context: &Context, exports: &Exports, request: Request) -> Result<Response, ApiError> {
     let reconcile = &context.reconcile;
     Ok(match request {
         Request::AwaitProgrammed { marks, millis } => {
@@ -44,30 +48,44 @@ pub(super) async fn handle(context: &Context, request: Request) -> Result<Respon
             prefixes,
             after,
         } => {
-            let all = reconcile
-                .with_datapath(move |it| it.export_connections(&domain, &prefixes))
-                .await?;
-            Response::Connections(page(all, after, CONNECTIONS_PAGE, |it| it.tuple))
+            let request = PageRequest {
+                domain,
+                prefixes,
+                after,
+            };
+            let export =
+                |domain, prefixes: Vec<_>| reconcile.with_datapath(move |it| it.export_connections(&domain, &prefixes));
+            Response::Connections(exports.connections.page(request, |it| it.tuple, export).await?)
         }
         Request::Translations {
             domain,
             prefixes,
             after,
         } => {
-            let all = reconcile
-                .with_datapath(move |it| it.export_translations(&domain, &prefixes))
-                .await?;
-            Response::Translations(page(all, after, TRANSLATIONS_PAGE, |it| it.original))
+            let request = PageRequest {
+                domain,
+                prefixes,
+                after,
+            };
+            let export = |domain, prefixes: Vec<_>| {
+                reconcile.with_datapath(move |it| it.export_translations(&domain, &prefixes))
+            };
+            Response::Translations(exports.translations.page(request, |it| it.original, export).await?)
         }
         Request::StepFlows {
             domain,
             prefixes,
             after,
         } => {
-            let all = reconcile
-                .with_datapath(move |it| it.export_steps(&domain, &prefixes))
-                .await?;
-            Response::StepFlows(page(all, after.map(|it| *it), STEP_FLOWS_PAGE, |it| it.key))
+            let after = after.map(|it| *it);
+            let request = PageRequest {
+                domain,
+                prefixes,
+                after,
+            };
+            let export =
+                |domain, prefixes: Vec<_>| reconcile.with_datapath(move |it| it.export_steps(&domain, &prefixes));
+            Response::StepFlows(exports.step_flows.page(request, |it| it.key, export).await?)
         }
         Request::Closed(blocks) => {
             let mut closed = reconcile.with_datapath(move |it| it.export_closed(&blocks)).await?;
@@ -87,14 +105,4 @@ pub(super) async fn handle(context: &Context, request: Request) -> Result<Respon
             Response::Steps(all.into_iter().filter(|it| *it.domain() == domain).collect())
         }
     })
-}
-
-/// The entries that follow `after`. Only a full page is sorted.
-fn page<T, K: Ord>(mut all: Vec<T>, after: Option<T>, size: usize, key: fn(&T) -> K) -> Vec<T> {
-    all.retain(|it| Some(key(it)) > after.as_ref().map(key));
-    if all.len() >= size {
-        all.sort_by_key(key);
-        all.truncate(size);
-    }
-    all
 }

@@ -114,10 +114,16 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
 
     /// Reads all entries, in no particular order.
     pub(crate) fn read_all(&self) -> Result<Vec<(K, V)>, Error> {
+        self.read_matching(|_, _| true)
+    }
+
+    /// Reads the entries that match a predicate, without holding the others in memory.
+    pub(crate) fn read_matching(&self, is_wanted: impl Fn(&K, &V) -> bool) -> Result<Vec<(K, V)>, Error> {
         let mut entries = Vec::new();
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
-            entries.extend(self.read_next(&mut cursor, BATCH_MAX)?);
+            let batch = self.read_next(&mut cursor, BATCH_MAX)?;
+            entries.extend(batch.into_iter().filter(|(key, value)| is_wanted(key, value)));
         }
         Ok(entries)
     }
