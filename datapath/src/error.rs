@@ -41,7 +41,7 @@ pub enum Error {
     #[error("the eBPF object has no {0}: it belongs to another build; reinstall the package")]
     Part(&'static str),
     /// A map cannot be read or written.
-    #[error("cannot {action} the eBPF map {table}: is something else removing pins?")]
+    #[error("cannot {action} the eBPF map {table}")]
     Map {
         /// The operation that failed.
         action: &'static str,
