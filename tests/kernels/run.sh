@@ -124,6 +124,8 @@ export PATH=/sbin:/bin FABRIC_REQUIRE_PRIVILEGED=1 FABRIC_DIFFERENTIAL_PACKETS=5
 /bin/busybox mount -t tmpfs tmpfs /run
 /bin/busybox --install -s /bin
 echo fabric >/etc/hostname
+# As in the systemd unit. A test holds several datapaths in one process.
+ulimit -n 65536
 for module in ${MODULES[*]}; do
     [ ! -e /modules/\$module.ko ] || insmod /modules/\$module.ko
 done
