@@ -14,7 +14,7 @@ from random import Random
 from . import bulk, checks, guest, lab, machine, outside, wireguard
 from .connections import Connection, LongConnections, outcome
 from .events import Events
-from .load import Load
+from .load import LATE_COPY_SECONDS, Load
 from .recorder import Recorder
 from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, Tenant
 
@@ -61,6 +61,7 @@ class Soak:
         await lab.concurrently([outside.start(), guest.start_hypervisor()])
         await lab.concurrently(tenant.start() for tenant in self.tenants)
         await lab.fabricctl(API_HOST, "encryption status --wait")
+        wireguard.tune_all()
         if not self.long:
             # A late copy of a SYN leaves a half-open connection there (see `Load.burst`). It must expire in silence.
             for tenant in self.nat_tenants:
@@ -69,6 +70,8 @@ class Soak:
         await self.events.await_active(PREFERRED_NODE)
         await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
         await self.connections.reopen()
+        # The first connections wait for SNAT ports, as a burst does. What they leave must not count against the schedule.
+        await asyncio.sleep(LATE_COPY_SECONDS)
 
     async def run_schedule(self, end):
         planned = list(self.events.planned().items())

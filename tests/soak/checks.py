@@ -97,8 +97,8 @@ def counters(recorder):
         permitted = BACKGROUND_DROPS | PERMITTED_DROPS.get(phase.event, set())
         if phase.started < aftermath_end:
             permitted |= AFTERMATH_DROPS
-        if previous.event in {"migrate", "replace_backend", "scale"}:
-            # A migrated or removed backend may still retransmit to a health check that has ended.
+        if previous.event in {"migrate", "replace_backend", "scale", "power_off"}:
+            # A backend may still retransmit to a health check that has ended, or a DNS client refuse a late reply.
             permitted |= {"router_port"}
         drops += [(phase, " ".join(key), count) for key, count in phase.drops.items() if key[0] not in permitted]
     yield "planned changes cause no TCP retransmission timeout", by_event(recorder, retransmissions)

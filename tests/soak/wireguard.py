@@ -18,12 +18,16 @@ INTERVAL = 0.5
 
 async def tune_periodically():
     while True:
-        for process in Path("/proc").glob("[0-9]*"):
-            # The process or one of its files may be gone.
-            with suppress(OSError):
-                if (process / "comm").read_text() == "wireguard-go\n" and is_in_lab(process):
-                    tune(process)
+        tune_all()
         await asyncio.sleep(INTERVAL)
+
+
+def tune_all():
+    for process in Path("/proc").glob("[0-9]*"):
+        # The process or one of its files may be gone.
+        with suppress(OSError):
+            if (process / "comm").read_text() == "wireguard-go\n" and is_in_lab(process):
+                tune(process)
 
 
 def is_in_lab(process):
