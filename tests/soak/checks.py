@@ -53,7 +53,8 @@ LONG_TITLES = {"bulk": "the bulk of idle connections survives"}
 MIN_RATE_SHARE = 0.1
 # Usage has levelled off if it grew by no more than this factor, plus an amount that depends on the unit.
 MAX_GROWTH = 1.15
-GROWTH_ALLOWANCES = {"RSS": 4, "conntrack": 1000, "SNAT": 512}
+# An endpoint that is short of SNAT ports doubles them, up to 4,096, so a single step adds up to 2,048.
+GROWTH_ALLOWANCES = {"RSS": 4, "conntrack": 1000, "SNAT": 2048}
 DETAILS_PER_EVENT = 8
 
 
