@@ -2,8 +2,8 @@
 # Commented-out fields are optional and show a default or an example. Unknown fields are errors.
 #
 # A file holds up to 200,000 documents and 48 MiB, in any order. An apply is atomic per domain up to 256 changes.
-# Unlisted objects are kept without --prune. Omitted fields revert to their defaults, except `vni`, `mac` and a
-# FloatingIP's `address`.
+# Unlisted objects are kept without --prune. Omitted fields revert to their defaults, except `vni`, `mac`, `owner`
+# and a FloatingIP's `address`.
 # Names have 1 to 63 characters from a-z, 0-9 and '-'. With a top-level `version`, as written by `get -o yaml`, the
 # object is changed only if it still has that version.
 ---
@@ -12,6 +12,9 @@ name: example
 spec:
   # Up to 256 characters.
   description: A tenant
+
+  # Any kind may have an owner, which `apply --owner` sets; see deploy/guide/platforms.md. Needs cluster version 7.
+  #owner: terraform
 
   # deny (default) or allow: the verdict for connections that no SecurityPolicy rule decides.
   defaultPolicy: allow
@@ -36,6 +39,14 @@ spec:
   # 1 to 8. Subnets must not overlap within a domain; other domains may reuse them.
   subnets: [10.0.0.0/24, "fd00::/64"]
 
+  # Where the router, DHCP and DNS answer, at most one per subnet. Default: each subnet's first address.
+  # Needs cluster version 7.
+  #routerAddresses: [10.0.0.254]
+
+  # Up to 64 ranges or prefixes for automatic addresses. A subnet without one uses all its addresses.
+  # Needs cluster version 7.
+  #allocationRanges: [10.0.0.128-10.0.0.199]
+
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
@@ -50,7 +61,7 @@ spec:
   # guest's second network, needs cluster version 7.
   #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
 
-  # A resolver at each subnet's first address. Off without it. Up to 4 forwarders and 256 records.
+  # A resolver at each subnet's router address. Off without it. Up to 4 forwarders and 256 records.
   #dns: { enabled: true, forwarders: [192.0.2.53], records: [{ name: www, type: CNAME, value: web-1, ttl: 30 }] }
 
   # Broadcast and multicast packets that each endpoint may send per second, 1 to 1000000.
@@ -73,6 +84,9 @@ spec:
 
   # Nodes on which it may be attached. Default: all.
   #allowedHosts: [host-1, host-2]
+
+  # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md. Needs cluster version 7.
+  #binding: { node: host-1, interface: tap0, standbyNode: host-2 }
 
   # Up to 32, for selectors.
   #labels: { app: web }
@@ -100,7 +114,7 @@ name: back
 spec:
   subnets: [10.0.1.0/24]
 ---
-# A distributed router. It has the first address of each subnet.
+# A distributed router. It has the router address of each subnet.
 kind: Router
 domain: example
 name: core

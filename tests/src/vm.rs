@@ -62,6 +62,15 @@ impl<'a> Vm<'a> {
 
     /// Attaches a guest whose interface stays down.
     pub fn wired(tenant: Tenant<'a>, nic: Nic, host: &str) -> Result<Self> {
+        let vm = Self::defined(tenant, nic)?;
+        vm.add_tap(host)?;
+        vm.endpoint(host, "attach")?;
+        vm.plug(host)?;
+        Ok(vm)
+    }
+
+    /// Creates a guest that has no interface on any host yet.
+    pub fn defined(tenant: Tenant<'a>, nic: Nic) -> Result<Self> {
         let name = tenant.lab.netns(&format!("{}-{}", tenant.domain, nic.name));
         let vm = Self {
             nic,
@@ -79,9 +88,6 @@ impl<'a> Vm<'a> {
         vm.hypervisor.ip(&format!(
             "link add guest up master br0 type veth peer name eth0 netns {name}"
         ))?;
-        vm.add_tap(host)?;
-        vm.endpoint(host, "attach")?;
-        vm.plug(host)?;
         Ok(vm)
     }
 

@@ -1,5 +1,6 @@
 //! The interface between the API routes and the daemon. It lets the routes be tested without a cluster.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use async_trait::async_trait;
@@ -101,6 +102,10 @@ pub trait Backend: Send + Sync + 'static {
     -> Result<FunctionRemoved, ApiError>;
     /// The objects of a kind in a domain (`None` for all domains), sorted by domain and name.
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError>;
+    /// Yields all domains, and from then on those whose records or applied state have changed.
+    fn changed_domains(&self) -> Result<BoxStream<'static, BTreeSet<Label>>, ApiError> {
+        Err(ApiError::refused("this server cannot watch"))
+    }
     /// One object. With `programmed`, also reports which hosts have applied it.
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError>;
     /// Writes objects, atomically per domain. `only_if` requires a request with exactly one object. Returns when

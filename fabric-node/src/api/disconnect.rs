@@ -15,3 +15,7 @@ pub(crate) async fn unless_client_leaves<T>(work: impl Future<Output = T>) -> Re
     let result = gone.run_until_cancelled(work).await.filter(|_| !gone.is_cancelled());
     result.ok_or_else(|| ApiError::try_again("the client has disconnected"))
 }
+
+/// Cancelled when the server wants to close a request's connection, so that an endless response can end.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Closing(pub(crate) CancellationToken);

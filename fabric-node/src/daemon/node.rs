@@ -1,6 +1,6 @@
 //! The running node's [`Backend`], which dispatches each API request to the module that implements it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -36,7 +36,7 @@ use crate::function;
 use crate::gateway;
 use crate::metrics::{Scrape, WorkMetrics};
 use crate::objects::store::ObjectStore;
-use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback};
+use crate::objects::{apply, backup, conflicts, delete, functions, history, read, rollback, watch};
 use crate::observe::{self, Agent};
 use crate::reconcile::Handle;
 use crate::reconcile::gateways::reports;
@@ -149,6 +149,10 @@ impl Backend for Node {
         let mut objects = read::list(&self.objects, kind, domain)?;
         self.complete_status(kind, &mut objects).await;
         Ok(objects)
+    }
+
+    fn changed_domains(&self) -> Result<BoxStream<'static, BTreeSet<Label>>, ApiError> {
+        Ok(watch::changed_domains(&self.objects.context))
     }
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {

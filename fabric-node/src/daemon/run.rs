@@ -27,8 +27,8 @@ use crate::config::resolve::{Addresses, ResolveError};
 use crate::config::{Config, Etcd};
 use crate::context::Context;
 use crate::discovery;
-use crate::endpoint::address_release;
 use crate::endpoint::local::LocalEndpoints;
+use crate::endpoint::{address_release, bound};
 use crate::etcd_store::EtcdStore;
 use crate::exit::Exit;
 use crate::function::fetch;
@@ -97,6 +97,7 @@ struct Running {
     reconcile: Handle,
     reconciler: SupervisedTask,
     claims: SupervisedTask,
+    bindings: SupervisedTask,
     services: SupervisedTask,
     gateways: SupervisedTask,
     server: SupervisedTask,
@@ -258,6 +259,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         async move { containers::run(&node.objects, stop).await }
     });
     let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
+    let bindings = tokio::spawn(bound::run(node.endpoints.clone(), stop_server.clone()));
     let (hold, held) = gateway::held::channel(sender.clone());
     let services = tokio::spawn(services::run(
         node.endpoints.clone(),
@@ -290,6 +292,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         reconcile,
         reconciler: SupervisedTask::new("the reconcile task", reconciler),
         claims: SupervisedTask::new("the address release task", claims),
+        bindings: SupervisedTask::new("the binding task", bindings),
         services: SupervisedTask::new("DHCP and DNS", services),
         gateways: SupervisedTask::new("the gateway task", gateways),
         server: SupervisedTask::new("the API", server),
@@ -362,6 +365,7 @@ impl Running {
             why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
+            why = self.bindings.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.gateways.ended() => Err(Failure::new(Exit::TryAgain, why)),
             why = self.server.ended() => Err(Failure::new(Exit::TryAgain, why)),
             () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership stopped unexpectedly")),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::address_claim::{PreviousAddresses, claim_addresses, wait_for_quorum};
 use super::local::LocalEndpoints;
 use super::moves::{self, Next};
-use super::{binding, conntrack, placement, standby};
+use super::{binding, bound, conntrack, placement, standby};
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Attach, Attached};
 use crate::display::{domain_not_found, object_not_found};
@@ -37,6 +37,8 @@ pub(super) enum Cause {
     Request,
     /// A live-migrated VM sent its first frame on the standby port that was prepared for it on this host.
     Cutover,
+    /// The endpoint's `binding` names this host.
+    Binding,
 }
 
 /// Binds an endpoint to an interface or namespace of this host.
@@ -48,6 +50,7 @@ pub(crate) async fn attach(
 ) -> Result<Attached, ApiError> {
     let (standby, binding) = (how.standby, binding::from_request(how)?);
     local.membership.check_member()?;
+    bound::refuse_if_bound(local, domain, name)?;
     match standby {
         true => standby::prepare(local, domain, name, binding).await,
         false => bind(local, domain, name, binding, Cause::Request).await,
@@ -64,7 +67,7 @@ pub(super) async fn bind(
     let _guard = local.writes.lock_endpoint(domain, name).await;
     let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
     placement::check(local, &view, name, &binding)?;
-    if cause == Cause::Request {
+    if cause != Cause::Cutover {
         check_move(local, &view, name, &binding).await?;
     }
     wait_for_quorum(local, &view, name).await?;
@@ -225,10 +228,10 @@ async fn publish(
     let mut writes = claim_addresses(local, &view, name, PreviousAddresses::default()).await?;
     let here = local.membership.id();
     let mut current = seen.attachment.clone();
-    if cause == Cause::Cutover {
-        if seen.standby.get(&here) != Some(&binding) {
-            return Err(ApiError::refused("its standby port was removed"));
-        }
+    if cause == Cause::Cutover && seen.standby.get(&here) != Some(&binding) {
+        return Err(ApiError::refused("its standby port was removed"));
+    }
+    if cause != Cause::Request {
         // Bypass the rate limit on moves: the guest already runs here, and a refusal would leave it without a network.
         current.iter_mut().for_each(|(_, attachment)| attachment.moves.clear());
     }

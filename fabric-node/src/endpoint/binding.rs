@@ -81,7 +81,7 @@ fn namespace_path(netns: &str) -> Result<PathBuf, ApiError> {
 /// Rejects a missing interface, the loopback interface, and one with an IP address of the host. The datapath would
 /// refuse them too, but only after the attachment is published, when a previous host has already disconnected its
 /// workload.
-fn check_interface(name: &str) -> Result<(), ApiError> {
+pub(super) fn check_interface(name: &str) -> Result<(), ApiError> {
     if nix::net::if_::if_nametoindex(name).is_err() {
         return Err(ApiError::not_found(format!(
             "there is no interface {name} on this host; make it first"

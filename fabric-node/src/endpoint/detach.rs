@@ -18,6 +18,7 @@ use overlay::view::workload::Standby;
 
 /// Detaches an endpoint from this host. Fails if the endpoint is attached on another host or does not exist.
 pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
+    super::bound::refuse_if_bound(local, domain, name)?;
     let released = release(local, domain, name, &Release::default()).await?;
     if released.was_attached {
         return Ok(released);

@@ -13,6 +13,7 @@ pub(crate) mod replicas;
 pub(crate) mod rollback;
 pub(crate) mod store;
 pub(crate) mod version;
+pub(crate) mod watch;
 mod writer;
 
 use tokio::runtime::{Handle, RuntimeFlavor};

@@ -10,8 +10,10 @@ use membership::service::{Mark, Member};
 use overlay::compile::networks;
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::Segment;
+use overlay::object::endpoint::NodeBinding;
 use overlay::object::{Kind, Spec};
 use overlay::view::View;
+use overlay::view::workload::Bound;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -170,11 +172,15 @@ impl<'a> Reader<'a> {
         };
         let endpoint = view.endpoints.get(name).filter(|_| kind == Kind::Endpoint);
         let attachment = endpoint.and_then(|seen| seen.attachment.as_ref());
+        let mut conditions = self.conditions(&view.domain, kind, name);
+        if let Some(binding) = endpoint.and_then(|seen| seen.spec.binding.as_ref()) {
+            self.explain_binding(&view.domain, name, binding, &mut conditions);
+        }
         let status = ObjectStatus {
             stamp: rfc3339(shown.stamp),
             author: shown.author.to_string(),
             versions: versions.all().count(),
-            conditions: self.conditions(&view.domain, kind, name),
+            conditions,
             addresses: endpoint
                 .into_iter()
                 .flat_map(|seen| seen.addresses())
@@ -203,6 +209,29 @@ impl<'a> Reader<'a> {
             state: member.map_or(PeerState::Dead, |member| peer_state(member.liveness)),
             counter: attachment.counter,
             binding: binding::describe(&attachment.binding),
+        }
+    }
+
+    /// Says what a bound endpoint waits for, and why one of its nodes cannot attach it.
+    fn explain_binding(&self, domain: &Label, name: &Label, binding: &NodeBinding, conditions: &mut Vec<Condition>) {
+        let NodeBinding { node, interface, .. } = binding;
+        let not_attached = ConditionReason::NotAttached.name();
+        for condition in conditions.iter_mut().filter(|it| it.reason == not_attached) {
+            condition.message = format!("it is attached when interface {interface} exists on {node}");
+        }
+        for node in std::iter::once(node).chain(&binding.standby_node) {
+            let Some(member) = self.members.values().find(|it| it.record.name == *node) else {
+                let message = format!("spec.binding names {node}, which is not a node of this cluster");
+                conditions.push(Condition::new(ConditionReason::UnknownNode, message));
+                continue;
+            };
+            let scope = Scope::Domain(domain.clone());
+            let bound = self
+                .store
+                .membership
+                .read(|it| Bound::read(it, &scope, member.id, name));
+            let error = bound.and_then(|it| it.error);
+            conditions.extend(error.map(|it| Condition::new(ConditionReason::PortWaiting, format!("on {node}: {it}"))));
         }
     }
 

@@ -298,7 +298,7 @@ impl Network {
             .subnets
             .iter()
             .find(|subnet| subnet.contains(address))
-            .map(|subnet| subnet.router_address())
+            .map(|subnet| self.services.router_address(*subnet))
     }
 
     /// The search domain to offer.

@@ -59,6 +59,7 @@ pub(super) fn workload() -> Workload {
         dhcp: from_value(json!({"enabled": true})).unwrap(),
         dns: from_value(json!({"enabled": true})).unwrap(),
         multicast_rate: None,
+        router_addresses: Vec::new(),
     };
     let routes = (0..200).flat_map(|n| [format!("10.1.{n}.0/24"), format!("fd01:{n}::/64")]);
     let port = Port {

@@ -39,6 +39,14 @@ macro_rules! contents {
                 }
             }
 
+            /// The owner of an object, if it exists and has one.
+            #[must_use]
+            pub fn owner(&self, kind: Kind, name: &Label) -> Option<&Label> {
+                match kind {
+                    $(Kind::$kind => Collection::<crate::object::$spec>::lookup(&self.$field, name)?.owner.as_ref(),)+
+                }
+            }
+
             /// The names of the objects of a kind other than Domain.
             pub(crate) fn names(&self, kind: Kind) -> Vec<&Label> {
                 match kind {

@@ -93,9 +93,18 @@ fn pools<'a>(contents: &'a Contents, spec: &'a Spec) -> impl Iterator<Item = (Ki
     used.map(|(name, _)| (Kind::Gateway, name))
 }
 
-/// The objects of a domain that `given` lacks, in deletion order. Objects that no manifest creates stay: Functions and
-/// the endpoints of containers.
+/// Like [`prune_owned`], for the objects without an owner.
 pub fn prune(contents: &Contents, given: &[&Object]) -> Result<Vec<(Kind, Label)>, DeleteError> {
+    prune_owned(contents, given, None)
+}
+
+/// The objects of `owner` in a domain that `given` lacks, in deletion order. Objects that no manifest creates stay:
+/// Functions and the endpoints of containers.
+pub fn prune_owned(
+    contents: &Contents,
+    given: &[&Object],
+    owner: Option<&Label>,
+) -> Result<Vec<(Kind, Label)>, DeleteError> {
     let listed: BTreeSet<_> = given.iter().map(|it| (it.kind(), &it.name)).collect();
     let all = Kind::ALL
         .into_iter()
@@ -103,6 +112,7 @@ pub fn prune(contents: &Contents, given: &[&Object]) -> Result<Vec<(Kind, Label)
     let (kept, gone): (BTreeSet<_>, BTreeSet<_>) =
         all.filter(|it| !listed.contains(it))
             .partition(|(kind, name)| match kind {
+                _ if contents.owner(*kind, name) != owner => true,
                 Kind::Endpoint => contents.endpoints[*name].container.is_some(),
                 Kind::SecurityPolicy => name.as_str() == FENCE,
                 _ => *kind == Kind::Function,

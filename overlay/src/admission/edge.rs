@@ -18,7 +18,7 @@ use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalance
 use crate::types::name::DomainName;
 use crate::types::prefix::overlap;
 use crate::types::prefix_index::PrefixIndex;
-use crate::types::subnet::unusable_address;
+use crate::types::subnet::{Subnet, unusable_address};
 use crate::view::fact::Binding;
 
 const PATH_MAX: usize = 1024;
@@ -285,16 +285,20 @@ impl<'a> Rules<'a> {
                 "it belongs to a load balancer; add an address of the pool to that instead",
             ));
         }
-        let (_, subnet) = self
+        let (network, subnet) = self
             .lookup
             .subnets(inner)
             .find(|(network, _)| self.is_behind(gateway, network))
             .filter(|_| inner.is_ipv4() == spec.address.is_ipv4())
             .ok_or(Fault::InnerUnreachable(inner))?;
-        subnet
-            .check_assignable(inner)
-            .map_err(|why| Fault::Reserved(inner, why))?;
+        self.assignable(network, subnet, inner)?;
         self.take_inner(inner, name)
+    }
+
+    fn assignable(&self, network: &Label, subnet: Subnet, address: IpAddr) -> Result<(), Fault> {
+        let (spec, _) = &self.contents.networks[network];
+        spec.check_assignable(subnet, address)
+            .map_err(|why| Fault::Reserved(address, why))
     }
 
     fn take_inner(&mut self, inner: IpAddr, name: &'a Label) -> Result<(), Fault> {
@@ -336,9 +340,7 @@ impl<'a> Rules<'a> {
     fn frontend_address(&self, address: IpAddr) -> Result<(), Fault> {
         self.free(address)?;
         match self.lookup.subnets(address).next() {
-            Some((_, subnet)) => subnet
-                .check_assignable(address)
-                .map_err(|why| Fault::Reserved(address, why)),
+            Some((network, subnet)) => self.assignable(network, subnet, address),
             None if self.pools.overlapping(address).next().is_some() => Ok(()),
             None => Err(Fault::NoSubnetOrPool(address)),
         }

@@ -1,10 +1,11 @@
-//! Computes a domain's objects after an apply. The given objects replace the stored ones. An omitted VNI or MAC address
-//! keeps its stored value, or is allocated. If allocation fails, the field stays unset and [`super::rules`] reports it.
+//! Computes a domain's objects after an apply. The given objects replace the stored ones. An omitted VNI, MAC address or
+//! owner keeps its stored value. If there is none and allocation fails, [`super::rules`] reports the unset field.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use membership::hlc::Stamp;
+use membership::id::Label;
 
 use super::catalogue::Contents;
 use super::holders::{AssignedAddress, Holders};
@@ -13,6 +14,7 @@ use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;
 use crate::types::name::{DomainName, EndpointName, Mac};
+use crate::types::subnet::Subnet;
 use crate::view::vni::Owners;
 
 pub(super) fn fill(
@@ -23,13 +25,10 @@ pub(super) fn fill(
     contested: &BTreeSet<IpAddr>,
 ) -> (Contents, Holders) {
     let mut after = before.clone();
+    // Only networks keep a stamp.
+    let stamp = |name: &Label| before.networks.get(name).map_or(Stamp::default(), |(_, stamp)| *stamp);
     for (_, object) in part {
-        // Only networks keep a stamp.
-        let stamp = before
-            .networks
-            .get(&object.name)
-            .map_or(Stamp::default(), |(_, stamp)| *stamp);
-        after.insert(object.name.clone(), object.spec.clone(), stamp);
+        after.insert(object.name.clone(), object.spec.clone(), stamp(&object.name));
     }
     fill_vnis(domain, before, part, vnis, &mut after);
     floating::fill(before, part, contested, &mut after);
@@ -51,6 +50,14 @@ pub(super) fn fill(
             let mut chain = given.clone();
             chain.normalize(&after.functions);
             after.insert(object.name.clone(), Spec::Chain(chain), Stamp::default());
+        }
+    }
+    for (_, object) in part.iter().filter(|(_, it)| it.spec.owner().is_none()) {
+        if let Some(owner) = before.owner(object.kind(), &object.name)
+            && let Some(mut spec) = after.get(object.kind(), &object.name)
+        {
+            spec.set_owner(Some(owner.clone()));
+            after.insert(object.name.clone(), spec, stamp(&object.name));
         }
     }
     (after, holders)
@@ -128,23 +135,17 @@ fn addresses(
         .map(|stored| stored.addresses.clone().into())
         .unwrap_or_default();
     let mut all: Vec<IpAddr> = given.addresses.iter().copied().collect();
-    for subnet in network.subnets.iter() {
-        let Some(net) = subnet
-            .ipv6()
-            .filter(|_| !given.addresses.iter().any(|a| subnet.contains(*a)))
-        else {
-            continue;
+    let lacks_address =
+        |subnet: &Subnet| subnet.ipv6().is_some() && !given.addresses.iter().any(|a| subnet.contains(*a));
+    for subnet in network.subnets.iter().copied().filter(lacks_address) {
+        let free = || network.candidates(domain, name, subnet).filter(|a| !is_taken(a));
+        // The ranges may have changed since the address was derived. That must not renumber the endpoint.
+        let has_ranges = network.ranges_in(subnet).next().is_some();
+        let is_kept = |address: &IpAddr| match has_ranges {
+            true => network.check_assignable(subnet, *address).is_ok() && !is_taken(address),
+            false => subnet.contains(*address) && free().any(|it| it == *address),
         };
-        let free = || {
-            address::ipv6(domain, name, net)
-                .map(IpAddr::V6)
-                .filter(|a| !is_taken(a))
-        };
-        let kept = stored
-            .iter()
-            .find(|a| subnet.contains(**a))
-            .and_then(|stored| free().find(|a| a == stored));
-        all.extend(kept.or_else(|| free().next()));
+        all.extend(stored.iter().copied().find(is_kept).or_else(|| free().next()));
     }
     // On too many or duplicate addresses, omit the derived ones. The rules then report the missing address.
     Addresses::try_from(all).unwrap_or_else(|_| given.addresses.clone())

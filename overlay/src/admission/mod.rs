@@ -5,6 +5,7 @@
 //!
 //! `fill` chooses values, `rules` and `routing` validate, and [`delete()`] finds an object's dependants.
 
+mod addressing;
 pub mod catalogue;
 mod chains;
 pub(crate) mod contents;
@@ -38,7 +39,7 @@ use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
 pub use chains::ChainFault;
-pub use delete::{DeleteError, delete, prune};
+pub use delete::{DeleteError, delete, prune, prune_owned};
 pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 

@@ -84,7 +84,11 @@ fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [
         phases[usize::from(*kind != Kind::Endpoint)].push((kind.key(name), None));
     }
     for object in changed {
-        let decides = match (before.get(object.kind(), &object.name), &object.spec) {
+        let mut old = before.get(object.kind(), &object.name);
+        let changes_owner = old.as_ref().is_some_and(|it| it.owner() != object.spec.owner());
+        old.iter_mut().for_each(|it| it.set_owner(object.spec.owner().cloned()));
+        let decides = match (old, &object.spec) {
+            (Some(old), new) if changes_owner && old == *new => false,
             (Some(Spec::Endpoint(old)), Spec::Endpoint(new)) => !is_cosmetic(old, new, &selectors),
             (old, new) => {
                 old.is_some()
@@ -106,6 +110,7 @@ fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -
             == EndpointSpec {
                 labels: new.labels.clone(),
                 description: new.description.clone(),
+                binding: new.binding.clone(),
                 ..old
             }
 }

@@ -77,6 +77,7 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
         Spec::Endpoint(it) => vec![
             ("spec.allowedHosts", json!(it.allowed_hosts)),
             ("spec.container", json!(it.container)),
+            ("spec.binding", json!(it.binding)),
         ],
         Spec::Gateway(_) => vec![("gateways", json!(spec))],
         Spec::SecurityPolicy(it) if it.protected => vec![("protected policies", json!(spec))],

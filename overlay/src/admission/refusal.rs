@@ -15,6 +15,7 @@ use crate::object::Kind;
 use crate::object::kinds::endpoint::Source;
 use crate::types::name::{Mac, Vni};
 use crate::types::prefix::Prefix;
+use crate::types::range::AddressRange;
 use crate::types::subnet::{Subnet, Unusable};
 
 /// Maximum number of names listed in a message.
@@ -95,6 +96,15 @@ pub enum Rule {
     /// The change removes a subnet in which endpoints still have addresses.
     #[error("no subnet is left for addresses in use: {}; change or delete these endpoints first", listed(.0.iter().map(|(e, a)| format!("{a} of endpoint {e}"))))]
     AddressesInUse(Vec<(Label, IpAddr)>),
+    #[error("{0} has a router address already")]
+    SecondRouterAddress(Subnet),
+    #[error("{0} does not lie within one subnet of the network")]
+    RangeOutside(AddressRange),
+    #[error("{0} overlaps {1}")]
+    RangesOverlap(AddressRange, AddressRange),
+    /// The endpoint's binding is invalid.
+    #[error("{0}")]
+    Binding(String),
     /// Another network has the VNI.
     #[error("{vni} belongs to network {domain}/{network}; leave the field out and a free one is chosen")]
     VniTaken {

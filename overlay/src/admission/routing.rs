@@ -112,8 +112,8 @@ fn faults(router: &RouterSpec, contents: &Contents) -> Vec<Rule> {
         for &address in hops.iter() {
             match subnets.iter().find(|(_, subnet)| subnet.contains(address)) {
                 None => faults.push(Rule::HopOutside { hop: address, prefix }),
-                Some(&(_, subnet)) => {
-                    let unusable = subnet.check_assignable(address).err();
+                Some(&(network, subnet)) => {
+                    let unusable = contents.networks[network].0.check_assignable(subnet, address).err();
                     faults.extend(unusable.map(|why| Rule::AddressUnusable { address, subnet, why }));
                 }
             }

@@ -116,6 +116,8 @@ impl Check<'_> {
     fn network(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
         self.overlaps(index, name, given);
         self.vni(index, name, given);
+        self.router_addresses(index, name, given);
+        self.allocation_ranges(index, given);
         self.check_removed_subnets(index, name, given);
         self.check_affected_routers(index, name);
         self.dns(index, given);
@@ -186,7 +188,15 @@ impl Check<'_> {
         else {
             return;
         };
-        let lost = |address: &IpAddr| old.subnet_of(*address).is_some() && given.subnet_of(*address).is_none();
+        let mut used = self.addresses_in_use(name);
+        used.retain(|(_, address)| old.subnet_of(*address).is_some() && given.subnet_of(*address).is_none());
+        if !used.is_empty() {
+            self.refuse(index, "spec.subnets", Rule::AddressesInUse(used));
+        }
+    }
+
+    /// The claimed addresses in a network, and the static ones of the endpoints that are not in this apply.
+    pub(super) fn addresses_in_use(&self, name: &NetworkName) -> Vec<(EndpointName, IpAddr)> {
         let is_given = |endpoint: &EndpointName| self.positions.contains_key(&(Kind::Endpoint, endpoint));
         let fixed = self.lookup.endpoints_of(name).iter().copied();
         let fixed = fixed.filter(|(endpoint, _)| !is_given(endpoint));
@@ -196,10 +206,7 @@ impl Check<'_> {
             .take_while(|((network, _), _)| network == name)
             .filter(|(_, holder)| self.after.endpoints.get(*holder).is_some_and(|it| it.network == *name));
         let claimed = claimed.map(|((_, address), holder)| (holder.clone(), *address));
-        let used: Vec<_> = fixed.chain(claimed).filter(|(_, address)| lost(address)).collect();
-        if !used.is_empty() {
-            self.refuse(index, "spec.subnets", Rule::AddressesInUse(used));
-        }
+        fixed.chain(claimed).collect()
     }
 
     fn endpoint(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {
@@ -218,6 +225,7 @@ impl Check<'_> {
         };
         self.mac(index, name, given);
         self.allowed_macs(index, name, given);
+        self.binding(index, given);
         for &address in given.addresses.iter() {
             if let Some(rule) = self.address(index, name, &given.network, network, address) {
                 self.refuse(index, "spec.addresses", rule);
@@ -267,7 +275,7 @@ impl Check<'_> {
                 subnets: spec.subnets.to_vec(),
             });
         };
-        if let Err(why) = subnet.check_assignable(address) {
+        if let Err(why) = spec.check_assignable(subnet, address) {
             return Some(Rule::AddressUnusable { address, subnet, why });
         }
         let endpoint = self.holder(index, name, network, address)?;

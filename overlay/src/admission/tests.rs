@@ -1,3 +1,4 @@
+mod addressing;
 mod edge;
 pub(crate) mod large;
 mod routing;

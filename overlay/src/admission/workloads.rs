@@ -1,4 +1,4 @@
-//! The rules for DNS settings and additional MAC addresses.
+//! The rules for DNS settings, bindings and additional MAC addresses.
 
 use super::holders::AssignedAddress;
 use super::refusal::Rule;
@@ -7,6 +7,7 @@ use crate::object::kinds::services::RecordData;
 use crate::object::{EndpointSpec, NetworkSpec};
 use crate::types::address::router_mac;
 use crate::types::name::EndpointName;
+use crate::view::fact::Binding;
 
 impl Check<'_> {
     pub(super) fn dns(&mut self, index: usize, given: &NetworkSpec) {
@@ -35,6 +36,27 @@ impl Check<'_> {
                 );
             }
         }
+    }
+
+    pub(super) fn binding(&mut self, index: usize, given: &EndpointSpec) {
+        let Some(binding) = &given.binding else { return };
+        let name = binding.interface.clone();
+        let mut nodes = std::iter::once(&binding.node).chain(&binding.standby_node);
+        let (path, why) = if let Err(error) = (Binding::Interface { name }).check() {
+            ("spec.binding.interface", error.to_string())
+        } else if binding.standby_node.as_ref() == Some(&binding.node) {
+            ("spec.binding.standbyNode", "it must differ from `node`".to_owned())
+        } else if let Some(node) = nodes.find(|it| !given.allowed_hosts.allow(Some(it))) {
+            ("spec.binding", format!("allowedHosts does not include {node}"))
+        } else if given.container.is_some() {
+            (
+                "spec.binding",
+                "a container's endpoint is attached by its plugin".to_owned(),
+            )
+        } else {
+            return;
+        };
+        self.refuse(index, path, Rule::Binding(why));
     }
 
     pub(super) fn allowed_macs(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {

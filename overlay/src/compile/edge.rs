@@ -162,9 +162,10 @@ fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Fronten
         });
     }
     let has_it = |network| {
+        let routers = segments.router_addresses(network);
         segments
             .subnets(network)
-            .any(|it| it.contains(address) && it.check_assignable(address).is_ok())
+            .any(|it| it.check_assignable_beside(routers, address).is_ok())
     };
     let (network, segment) = segments
         .applied

@@ -222,7 +222,7 @@ fn usable_static_addresses(
     for &address in seen.spec.addresses.iter() {
         match network
             .subnet_of(address)
-            .map(|subnet| (subnet, subnet.check_assignable(address)))
+            .map(|subnet| (subnet, network.check_assignable(subnet, address)))
         {
             None => report.endpoint(
                 endpoint,
@@ -250,11 +250,9 @@ fn add_claimed_addresses<'a>(
     report: &mut Report,
 ) {
     for &address in &seen.claimed {
-        let subnet = view
-            .networks
-            .get(endpoint.network)
-            .and_then(|network| network.spec.subnet_of(address));
-        let Some(subnet) = subnet.filter(|subnet| subnet.check_assignable(address).is_ok()) else {
+        let network = view.networks.get(endpoint.network);
+        let network = network.filter(|it| it.spec.is_assignable(address));
+        let Some(subnet) = network.and_then(|it| it.spec.subnet_of(address)) else {
             continue;
         };
         let holder = *taken.addresses.entry((endpoint.network, address)).or_insert(name);

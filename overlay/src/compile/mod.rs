@@ -173,7 +173,8 @@ fn router_addresses(endpoint: &CompiledEndpoint<'_>, segments: &Segments) -> BTr
     }
     let used = |subnet: &Subnet| endpoint.own_addresses().any(|address| subnet.contains(address));
     let subnets = segments.subnets(endpoint.network).filter(used);
-    subnets.map(Subnet::router_address).collect()
+    let chosen = segments.router_addresses(endpoint.network);
+    subnets.map(|it| it.router_address_among(chosen)).collect()
 }
 
 /// The segments with a local port, and those that share a router with one of them.

@@ -100,7 +100,8 @@ impl RouterBuilder<'_> {
         let link_local = IpAddr::V6(mac.link_local());
         let of = |network: &NetworkName| {
             let subnets = self.segments.subnets(network);
-            let gateways = subnets.map(|subnet| (subnet.router_address(), subnet.net().prefix_len()));
+            let chosen = self.segments.router_addresses(network);
+            let gateways = subnets.map(|subnet| (subnet.router_address_among(chosen), subnet.net().prefix_len()));
             gateways.chain([(link_local, 128)]).collect()
         };
         let networks = self.connected_networks.iter().copied();

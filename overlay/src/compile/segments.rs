@@ -1,6 +1,7 @@
 //! Decides which networks are applied, and with which VNI and MTU.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::forwarding::condition::{Cause, Report};
@@ -27,6 +28,13 @@ impl Segments {
     /// The subnets of a network that do not overlap an older network's.
     pub(super) fn subnets(&self, network: &NetworkName) -> impl Iterator<Item = Subnet> + '_ {
         self.subnets.get(network).into_iter().flatten().copied()
+    }
+
+    /// The `routerAddresses` of an applied network.
+    pub(super) fn router_addresses(&self, network: &NetworkName) -> &[IpAddr] {
+        self.applied
+            .get(network)
+            .map_or(&[], |it| &it.services.router_addresses)
     }
 }
 
@@ -64,6 +72,7 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
                     members: BTreeSet::new(),
                     services: Arc::new(Services {
                         subnets: network.spec.subnets.to_vec(),
+                        router_addresses: network.spec.router_addresses.to_vec(),
                         dhcp: network.spec.dhcp.as_deref().filter(|dhcp| dhcp.enabled).cloned(),
                         dns: network.spec.dns.clone().filter(|dns| dns.enabled),
                         multicast_rate: network.spec.multicast_rate,

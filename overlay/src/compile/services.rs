@@ -47,7 +47,7 @@ pub(super) fn add_addresses(
                 .services
                 .subnets
                 .iter()
-                .map(|subnet| (subnet.router_address(), subnet.net().prefix_len())),
+                .map(|subnet| (segment.services.router_address(*subnet), subnet.net().prefix_len())),
         );
         addresses.insert(SERVICE_LINK_LOCAL.into(), 128);
         // The router answers for load balancers, and routes their packets back into the network.

@@ -22,12 +22,22 @@ pub const SERVICE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0,
 pub struct Services {
     /// The segment's subnets. DHCP and DNS answer at the router address of each.
     pub subnets: Vec<Subnet>,
+    /// The router addresses that replace a subnet's default.
+    pub router_addresses: Vec<IpAddr>,
     /// Set if enabled.
     pub dhcp: Option<Dhcp>,
     /// Set if enabled.
     pub dns: Option<Dns>,
     /// The limit on each endpoint's BUM frames, unless it is the default.
     pub multicast_rate: Option<PacketRate>,
+}
+
+impl Services {
+    /// The router's address in one of the subnets.
+    #[must_use]
+    pub fn router_address(&self, subnet: Subnet) -> IpAddr {
+        subnet.router_address_among(&self.router_addresses)
+    }
 }
 
 /// A domain's DNS names besides those of its endpoints and load balancers.

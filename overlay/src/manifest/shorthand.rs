@@ -27,7 +27,7 @@ impl Content {
     fn of(field: &str) -> Self {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
-            | "ntpServers" | "nextServer" | "innerAddress" => Self::Address,
+            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" => Self::Address,
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
             | "in" | "out" => Self::Reference,
@@ -45,9 +45,7 @@ pub(super) fn text<'a>(field: &str, domain: &str, text: &'a str) -> Result<Cow<'
             .split_once('-')
             .map(|(low, high)| format!("{}-{}", low.trim(), high.trim())),
         ("mac" | "allowedMacs", _) => mac(text),
-        ("allowedHosts" | "nodes", _) if text.parse::<IpAddr>().is_err() => {
-            text.split('.').next().map(str::to_ascii_lowercase)
-        }
+        ("allowedHosts" | "nodes" | "standbyNode", _) => node_name(text),
         ("allowedAddresses", _) => None,
         (_, Content::Prefix) => {
             // Do not turn 0.0.0.0 or :: into a host prefix: the author may mean all addresses.
@@ -99,6 +97,7 @@ pub(super) fn mapping(fields: &[&str], node: &Node) -> Result<Option<Node>, Stri
             Some(labels) => vec![(scalar("matchLabels"), with_entries(node, labels))],
             None => return Ok(None),
         },
+        (["node", "interface", ..], Some(entries), _) => entries.iter().map(short_node_name).collect(),
         (["name", "type", "value", "ttl"], Some(entries), _) => record(node, entries)?,
         (_, Some(entries), _) if fields.contains(&"backends") => entries.iter().map(service_ports).collect(),
         _ => return Ok(None),
@@ -171,6 +170,21 @@ fn record(node: &Node, entries: &[(Node, Node)]) -> Result<Vec<(Node, Node)>, St
         ))
     };
     entries.iter().map(entry).collect()
+}
+
+/// The name of the node that has a host name such as `Host1.example.com`.
+fn node_name(text: &str) -> Option<String> {
+    let first = text.split('.').next().filter(|_| text.parse::<IpAddr>().is_err());
+    first.map(str::to_ascii_lowercase)
+}
+
+/// Shortens the `node` of a binding.
+fn short_node_name((key, value): &(Node, Node)) -> (Node, Node) {
+    let name = value.text().filter(|_| key.is("node") && !value.is_null());
+    let short = name
+        .and_then(|it| node_name(it))
+        .map(|it| Node::scalar(&it, false, value.line));
+    (key.clone(), short.unwrap_or_else(|| value.clone()))
 }
 
 fn mac(text: &str) -> Option<String> {

@@ -129,6 +129,9 @@ mod tests {
             dhcp: None,
             dns: None,
             multicast_rate: None,
+            router_addresses: Default::default(),
+            allocation_ranges: Default::default(),
+            owner: None,
         });
         let later = Stamp { millis: 9, logical: 0 };
         assert_eq!(

@@ -170,6 +170,21 @@ macro_rules! kinds {
                 }
             }
 
+            /// The tool or team that manages the object.
+            #[must_use]
+            pub fn owner(&self) -> Option<&Label> {
+                match self {
+                    $(Self::$kind(spec) => spec.owner.as_ref(),)+
+                }
+            }
+
+            /// Replaces the owner.
+            pub fn set_owner(&mut self, owner: Option<Label>) {
+                match self {
+                    $(Self::$kind(spec) => spec.owner = owner,)+
+                }
+            }
+
             /// Reads the manifest form of a spec.
             pub(super) fn from_value(kind: Kind, value: serde_json::Value) -> serde_json::Result<Self> {
                 match kind {

@@ -7,6 +7,7 @@ use membership::id::Label;
 
 use super::hash::Hash;
 use super::name::{DomainName, EndpointName, Mac, RouterName};
+use super::range::AddressRange;
 use super::subnet::Subnet;
 
 /// Maximum number of candidate addresses tried for an endpoint before the subnet counts as full.
@@ -86,7 +87,31 @@ pub fn ipv4<'a>(
         .filter(move |address| is_assignable(IpAddr::V4(*address), subnet.into()) && !taken(*address))
 }
 
-pub(crate) fn is_assignable(address: IpAddr, net: ipnet::IpNet) -> bool {
+/// The addresses of disjoint ranges within one subnet, in an order that is hashed from the names. Each is visited at
+/// most once, and at most [`PROBES_MAX`] are visited.
+pub(crate) fn in_ranges(
+    domain: &DomainName,
+    endpoint: &EndpointName,
+    ranges: Vec<AddressRange>,
+) -> impl Iterator<Item = IpAddr> + use<> {
+    let hash = |purpose| Hash::of(purpose, &[domain.as_str(), endpoint.as_str()]).to_u128();
+    let (start, stride) = (hash("range start"), hash("range stride") | 1);
+    // An odd stride covers every offset below a power of two. Those beyond the last range are skipped.
+    let period = ranges.iter().map(|it| it.size()).sum::<u128>().next_power_of_two();
+    let offsets = (0..period).map(move |step| start.wrapping_add(step.wrapping_mul(stride)) % period);
+    let address = move |mut offset: u128| {
+        for range in &ranges {
+            if offset < range.size() {
+                return Some(range.nth(offset));
+            }
+            offset -= range.size();
+        }
+        None
+    };
+    offsets.filter_map(address).take(PROBES_MAX)
+}
+
+fn is_assignable(address: IpAddr, net: ipnet::IpNet) -> bool {
     Subnet::try_from(net).is_ok_and(|subnet| subnet.check_assignable(address).is_ok())
 }
 

@@ -1,8 +1,10 @@
 //! Parses addresses and address ranges in user input.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv4Subnets, Ipv6AddrRange, Ipv6Subnets};
+use serde::{Deserialize, Serialize};
 
 /// Parses one address, optionally in brackets or with its subnet's prefix length. Rejects a subnet such as
 /// `10.0.0.0/24`.
@@ -20,10 +22,11 @@ pub(crate) fn address(text: &str) -> Option<IpAddr> {
 }
 
 /// An inclusive range of addresses of one family.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum AddressRange {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum AddressRange {
     V4(Ipv4Addr, Ipv4Addr),
-    V6(std::net::Ipv6Addr, std::net::Ipv6Addr),
+    V6(Ipv6Addr, Ipv6Addr),
 }
 
 impl AddressRange {
@@ -64,5 +67,66 @@ impl AddressRange {
             Self::V4(first, last) => Ipv4AddrRange::new(first, last).into(),
             Self::V6(first, last) => Ipv6AddrRange::new(first, last).into(),
         }
+    }
+
+    /// The first and the last address.
+    pub(crate) fn bounds(self) -> (IpAddr, IpAddr) {
+        match self {
+            Self::V4(first, last) => (first.into(), last.into()),
+            Self::V6(first, last) => (first.into(), last.into()),
+        }
+    }
+
+    /// The number of addresses. It saturates for the whole IPv6 space.
+    pub(crate) fn size(self) -> u128 {
+        match self {
+            Self::V4(first, last) => u128::from(last.to_bits() - first.to_bits()) + 1,
+            Self::V6(first, last) => (last.to_bits() - first.to_bits()).saturating_add(1),
+        }
+    }
+
+    /// The address at an offset below [`Self::size`].
+    pub(crate) fn nth(self, offset: u128) -> IpAddr {
+        match self {
+            Self::V4(first, _) => Ipv4Addr::from_bits(first.to_bits() + offset as u32).into(),
+            Self::V6(first, _) => Ipv6Addr::from_bits(first.to_bits() + offset).into(),
+        }
+    }
+}
+
+impl From<IpNet> for AddressRange {
+    fn from(prefix: IpNet) -> Self {
+        match prefix {
+            IpNet::V4(net) => Self::V4(net.network(), net.broadcast()),
+            IpNet::V6(net) => Self::V6(net.network(), net.broadcast()),
+        }
+    }
+}
+
+/// Also reads a prefix or a single address.
+impl TryFrom<String> for AddressRange {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text).unwrap_or_else(|| {
+            let prefix = text.parse::<IpNet>().ok().filter(|it| *it == it.trunc());
+            let prefix = prefix.or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+            prefix.map(Self::from).ok_or_else(|| {
+                format!("expected a range such as 10.0.0.100-10.0.0.199, or a prefix without host bits, not {text:?}")
+            })
+        })
+    }
+}
+
+impl From<AddressRange> for String {
+    fn from(range: AddressRange) -> Self {
+        range.to_string()
+    }
+}
+
+impl fmt::Display for AddressRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, last) = self.bounds();
+        write!(f, "{first}-{last}")
     }
 }

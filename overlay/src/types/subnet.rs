@@ -28,7 +28,7 @@ pub enum Unusable {
     /// All host bits one (IPv4).
     #[error("is the broadcast address of its subnet")]
     Broadcast,
-    /// The router address, which is the first usable one.
+    /// The router address.
     #[error("is the router address of its subnet")]
     Gateway,
 }
@@ -62,13 +62,20 @@ impl Subnet {
         }
     }
 
-    /// The router address: the first usable address of the subnet.
+    /// The default router address: the first usable one. A network may [choose another](Self::router_address_among).
     #[must_use]
     pub fn router_address(self) -> IpAddr {
         match self.0 {
             IpNet::V4(net) => IpAddr::V4((u32::from(net.network()) + 1).into()),
             IpNet::V6(net) => IpAddr::V6((u128::from(net.network()) + 1).into()),
         }
+    }
+
+    /// The router address in a network that has these `routerAddresses`.
+    #[must_use]
+    pub fn router_address_among(self, chosen: &[IpAddr]) -> IpAddr {
+        let own = chosen.iter().copied().find(|it| self.check_host_address(*it).is_ok());
+        own.unwrap_or_else(|| self.router_address())
     }
 
     #[must_use]
@@ -81,16 +88,27 @@ impl Subnet {
         self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 
-    /// Checks that the address can be assigned to a workload.
+    /// Checks that the address can be assigned to a workload, if the router has its default address.
     pub fn check_assignable(self, address: IpAddr) -> Result<(), Unusable> {
+        self.check_assignable_beside(&[], address)
+    }
+
+    /// Checks that the address can be assigned to a workload in a network that has these `routerAddresses`.
+    pub(crate) fn check_assignable_beside(self, routers: &[IpAddr], address: IpAddr) -> Result<(), Unusable> {
+        match address == self.router_address_among(routers) {
+            true => Err(Unusable::Gateway),
+            false => self.check_host_address(address),
+        }
+    }
+
+    /// Checks that a workload or the router can have the address.
+    pub(crate) fn check_host_address(self, address: IpAddr) -> Result<(), Unusable> {
         if !self.contains(address) {
             Err(Unusable::Outside)
         } else if address == self.0.network() {
             Err(Unusable::Network)
         } else if address.is_ipv4() && address == self.0.broadcast() {
             Err(Unusable::Broadcast)
-        } else if address == self.router_address() {
-            Err(Unusable::Gateway)
         } else {
             Ok(())
         }

@@ -98,11 +98,8 @@ pub(crate) fn assign(view: &mut View, held: BTreeMap<(NetworkName, IpAddr), Veri
             if (attached_host == Some(claim.origin)) != same_host || endpoint.spec.network != *network {
                 continue;
             }
-            let subnet = view
-                .networks
-                .get(network)
-                .and_then(|seen| seen.spec.subnet_of(*address));
-            let Some(subnet) = subnet.filter(|subnet| subnet.check_assignable(*address).is_ok()) else {
+            let seen = view.networks.get(network).filter(|it| it.spec.is_assignable(*address));
+            let Some(subnet) = seen.and_then(|it| it.spec.subnet_of(*address)) else {
                 continue;
             };
             if !endpoint.addresses().any(|other| subnet.contains(other)) {

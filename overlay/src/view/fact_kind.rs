@@ -69,6 +69,8 @@ fact_kinds! {
     Attachment: Endpoint,
     /// [`super::workload::Standby`].
     Standby: Endpoint,
+    /// [`super::workload::Bound`].
+    Bound: Endpoint,
     /// [`super::workload::Learned`].
     Learned: Endpoint,
     /// [`super::edge::PortBlocks`].

@@ -37,8 +37,8 @@ use crate::object::kinds::endpoint::Labels;
 use crate::object::{
     ChainSpec, DomainSpec, EndpointSpec, FunctionSpec, Kind, NetworkSpec, RouterSpec, SecurityPolicySpec, Spec,
 };
-use crate::types::address;
 use crate::types::name::{DomainName, EndpointName, NetworkName, PolicyName, RouterName, Vni};
+use crate::types::subnet::Subnet;
 
 /// The state of one domain. Nodes with the same replica have the same view.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -448,17 +448,19 @@ impl View {
             .chain(learned)
             .chain(services)
             .collect();
-        let again = |had: &IpAddr| match had {
-            IpAddr::V4(address) if address::is_assignable(*had, subnet.into()) && !taken.contains(had) => {
-                Some(*address)
-            }
-            _ => None,
-        };
-        let again: Vec<Ipv4Addr> = had.iter().filter_map(again).collect();
-        let others = address::ipv4(&self.domain, endpoint, subnet, move |a| {
-            taken.contains(&IpAddr::V4(a)) || reserved.iter().any(|prefix| prefix.contains(&IpAddr::V4(a)))
-        });
-        again.into_iter().chain(others)
+        let spec = network.and_then(|it| self.networks.get(it)).map(|it| &it.spec);
+        let place = spec.zip(Subnet::try_from(ipnet::IpNet::V4(subnet)).ok());
+        // A previous address is still usable after the allocation ranges have changed.
+        let is_usable = |had: &IpAddr| place.is_some_and(|(spec, it)| spec.check_assignable(it, *had).is_ok());
+        let again = Vec::from_iter(had.iter().copied().filter(|it| is_usable(it) && !taken.contains(it)));
+        let others = place
+            .into_iter()
+            .flat_map(move |(spec, subnet)| spec.candidates(&self.domain, endpoint, subnet))
+            .filter(move |it| !taken.contains(it) && !reserved.iter().any(|prefix| prefix.contains(it)));
+        again.into_iter().chain(others).filter_map(|address| match address {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        })
     }
 }
 

@@ -1,9 +1,12 @@
-//! The facts that a host publishes about a workload besides its attachment: standby ports and learned addresses.
+//! The facts that a host publishes about a workload besides its attachment: bindings, standby ports and learned
+//! addresses.
 
 use std::net::IpAddr;
 
 use membership::hlc::Stamp;
+use membership::id::{NodeId, Scope};
 use membership::record::{Fact, Key};
+use membership::replica::Replica;
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -22,6 +25,34 @@ pub const LEARNED_MAX: usize = 384;
 pub struct Standby {
     /// The interface on which the guest will appear.
     pub binding: Binding,
+}
+
+/// A host's fact that it acts on an endpoint's `binding`. With it, the host knows what to detach when the binding is
+/// gone, even after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Bound {
+    /// Why the last attempt to attach the endpoint failed.
+    pub error: Option<String>,
+}
+
+impl Bound {
+    /// The key of the fact about an endpoint.
+    #[must_use]
+    pub fn key(endpoint: &EndpointName) -> Key {
+        FactKind::Bound.key(endpoint.as_str())
+    }
+
+    /// A host's fact about an endpoint.
+    #[must_use]
+    pub fn read(replica: &Replica, scope: &Scope, host: NodeId, endpoint: &EndpointName) -> Option<Self> {
+        Self::decode(replica.fact(scope, host, &Self::key(endpoint))?.body.as_ref()?).ok()
+    }
+}
+
+impl Content for Bound {
+    fn check(&self) -> Result<(), FactError> {
+        Ok(())
+    }
 }
 
 /// The MAC and IP addresses that an endpoint announced, oldest first.

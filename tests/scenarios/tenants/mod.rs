@@ -2,11 +2,13 @@
 
 mod commands;
 mod large;
+mod owners;
 mod provider;
 mod roles;
 mod routes;
 mod shares;
 mod shell;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -28,6 +30,8 @@ pub(crate) fn main() -> ExitCode {
         step("objects_fields_and_nodes_are_listed", commands::lists),
         step("alternative_command_spellings_work", commands::spellings),
         step("watch_prints_changes", commands::watch),
+        step("a_watch_streams_the_changes_of_the_users_domains", watch::stream),
+        step("owners_share_a_domain_and_prune_only_their_own", owners::share),
         step("an_export_applies_unchanged", commands::export),
         step("an_unmatched_selector_warns", commands::selector),
         step("a_utf16_manifest_is_read", commands::utf16),

@@ -23,6 +23,15 @@ pub(super) fn apply(lab: &Lab) -> Result<()> {
         ),
         (document("Endpoint", "shop", "e0", PINNED), "spec.allowedHosts"),
         (
+            document(
+                "Endpoint",
+                "shop",
+                "e0",
+                "network: lan, binding: {node: fab1, interface: tap0}",
+            ),
+            "spec.binding",
+        ),
+        (
             document("Gateway", "shop", "out", "router: core, mode: host"),
             "gateways",
         ),

@@ -95,7 +95,7 @@ impl Operation {
     fn needs(&self) -> Access {
         let resource = self.path.split('/').nth(2).unwrap_or_default();
         match (&*self.method, resource) {
-            ("GET", "node" | "kinds" | "domains" | "objects" | "drops" | "conflicts") => Access::Viewer,
+            ("GET", "node" | "kinds" | "domains" | "objects" | "drops" | "conflicts" | "watch") => Access::Viewer,
             (_, "apply" | "packages" | "progress" | "domains") => Access::Editor,
             ("GET", _) => Access::Admin,
             (_, "anchors" | "ca" | "cluster" | "functions" | "leave" | "tokens")
@@ -115,6 +115,7 @@ impl Operation {
             ("{name}", name),
             ("{node}", "absent"),
             ("{id}", "1"),
+            ("/watch", "/watch?seconds=0"),
             ("/diff", "/diff?at=1s"),
             ("/trace", "/trace?source=web-1&destination=web-2&protocol=icmp"),
         ];
@@ -124,6 +125,7 @@ impl Operation {
         let text = document("Endpoint", domain, name, "network: lan");
         let body = match path.rsplit('/').next() {
             Some("conflicts") if domain != "red" => return (format!("{path}?domain={domain}"), json!({})),
+            Some("watch?seconds=0") if domain != "red" => return (format!("{path}&domain={domain}"), json!({})),
             Some("apply") => json!({"manifests": [{"source": "test", "text": text}], "dry_run": true}),
             Some("capture") => json!({"endpoint": name}),
             Some("rollback") => json!({"to": "1s", "dry_run": true}),

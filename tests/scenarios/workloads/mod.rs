@@ -2,6 +2,8 @@
 //!
 //! The topics share three labs. Every step creates its own domain, so it can also run alone.
 
+mod addressing;
+mod bindings;
 mod bridging;
 mod cni;
 mod containers;
@@ -36,6 +38,7 @@ const FAR: Nic = Nic::back("far", 13);
 pub(crate) fn services() -> ExitCode {
     let topics = [
         dhcp::steps(),
+        addressing::steps(),
         dns::steps(),
         forwarders::steps(),
         related::steps(),
@@ -46,7 +49,7 @@ pub(crate) fn services() -> ExitCode {
 }
 
 pub(crate) fn mobility() -> ExitCode {
-    let topics = [moves::steps(), cni::steps(), containers::steps()];
+    let topics = [moves::steps(), bindings::steps(), cni::steps(), containers::steps()];
     on_lab("mobility", 3, Underlay::Ipv4, topics.into_iter().flatten().collect())
 }
 

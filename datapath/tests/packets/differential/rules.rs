@@ -49,6 +49,7 @@ fn version(rng: &mut Rng) -> PolicyVersion {
         _ => PolicyVersion::Says(SecurityPolicySpec {
             protected: rng.percent(10),
             description: Default::default(),
+            owner: None,
             priority: *rng.pick(&[1000, 1000, 1000, 7, 2000]),
             applies_to,
             rules: Rules::new(ingress, egress).unwrap(),
@@ -64,6 +65,7 @@ pub(crate) fn one_way() -> Policies {
         vec![PolicyVersion::Says(SecurityPolicySpec {
             protected: false,
             description: Default::default(),
+            owner: None,
             priority: 1000,
             applies_to: applies_to.clone(),
             rules: Rules::new(ingress, egress).unwrap(),
@@ -95,6 +97,7 @@ fn denied(label: usize, rules: impl Fn(Vec<Rule>) -> Rules) -> Policies {
     let version = PolicyVersion::Says(SecurityPolicySpec {
         protected: false,
         description: Default::default(),
+        owner: None,
         priority: 1000,
         applies_to: selector(label),
         rules: rules(vec![rule(Action::Deny, None, Traffic::Any)]),
@@ -115,6 +118,7 @@ fn everywhere(priority: u16, action: Action, traffic: Traffic) -> PolicyVersion 
     PolicyVersion::Says(SecurityPolicySpec {
         protected: false,
         description: Default::default(),
+        owner: None,
         priority,
         applies_to: Selector::default(),
         rules: Rules::new(rules.clone(), rules).unwrap(),

@@ -11,7 +11,7 @@ use overlay::forwarding::ConditionReason;
 use serde_json::Value;
 
 use super::{Daemon, query};
-use crate::api::backend::Author;
+use crate::api::backend::{Author, Backend};
 use crate::api::types::changes::ConflictsQuery;
 use crate::api::types::error::{ApiError, Code};
 
@@ -27,9 +27,9 @@ pub(super) async fn check(
     next: Next,
 ) -> Result<Response, ApiError> {
     let forbidden = |message: String| Err(ApiError::new(Code::Forbidden, message));
-    if let (Author::Certified(name) | Author::Restricted(name, _), Some(Certificate(der))) =
+    if let (Author::Certified(name) | Author::Restricted(name, _), Some(certificate)) =
         (&author, request.extensions().get())
-        && daemon.is_revoked(name, der)
+        && is_revoked(&*daemon, &author, certificate)
     {
         return forbidden(format!("this certificate of {name} is revoked"));
     }
@@ -39,6 +39,8 @@ pub(super) async fn check(
     let edits = !request.method().is_safe();
     match (route.as_str(), edits) {
         ("/v1/node" | "/v1/kinds" | "/v1/openapi.json", false) => return Ok(next.run(request).await),
+        // The stream checks the role itself.
+        ("/v1/watch", false) => return Ok(next.run(request).await),
         ("/v1/domains" | "/v1/objects/{kind}" | "/v1/drops", false) => {}
         ("/v1/conflicts", false) => query::<ConflictsQuery>(request.uri())?
             .domain
@@ -76,8 +78,12 @@ pub(super) async fn check(
     Ok(Response::from_parts(head, Body::from(json.to_string())))
 }
 
+pub(super) fn is_revoked(daemon: &dyn Backend, author: &Author, Certificate(der): &Certificate) -> bool {
+    matches!(author, Author::Certified(name) | Author::Restricted(name, _) if daemon.is_revoked(name, der))
+}
+
 /// Removes list items of other domains, and the names of other domains from conditions.
-fn redact_other_domains(json: &mut Value, author: &Author) {
+pub(super) fn redact_other_domains(json: &mut Value, author: &Author) {
     match json {
         Value::Array(items) => {
             items.retain(|it| {

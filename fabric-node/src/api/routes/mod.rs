@@ -15,6 +15,7 @@ pub mod openapi;
 pub(crate) mod quarantine;
 pub(crate) mod upgrade;
 mod users;
+mod watch;
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header, request};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as delete_of, get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use membership::id::Label;
 use overlay::object::Kind;
 use serde::de::DeserializeOwned;
@@ -38,6 +39,7 @@ use super::types::{
     Applied, Apply, ApplyQuery, Attach, Attached, DeleteQuery, Deleted, DescribeQuery, Detached, Drop, Manifest,
     NodeIdentity, Object, Peer, Progress, Release, Status, Token, TokenRequest, UserCertificate, UserRequest,
 };
+use crate::shares::Semaphores;
 
 /// utoipa takes the name `Object` for its own free-form schema.
 type StoredObject = Object;
@@ -59,6 +61,10 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/kinds", get(list_kinds))
         .route("/v1/apply", post(apply))
         .route("/v1/objects/{kind}", get(list_all))
+        .route(
+            "/v1/watch",
+            get(watch::watch).layer(Extension(Arc::new(Semaphores::<Label>::new(1)))),
+        )
         .route("/v1/domains", get(list_domains))
         .route("/v1/backup", get(backup::backup))
         .route("/v1/conflicts", get(conflicts::list))

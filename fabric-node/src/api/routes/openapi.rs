@@ -6,7 +6,7 @@ use utoipa::openapi::{Content, Ref, Required, ResponseBuilder};
 use utoipa::{OpenApi, PartialSchema as _};
 
 use super::{
-    anchors, backup, ca, conflicts, encryption, functions, history, nodes, observe, quarantine, upgrade, users,
+    anchors, backup, ca, conflicts, encryption, functions, history, nodes, observe, quarantine, upgrade, users, watch,
 };
 use crate::api::routes;
 use crate::api::types::kinds;
@@ -31,6 +31,7 @@ use crate::api::types::kinds;
         routes::list_kinds,
         routes::list_all,
         routes::list_domains,
+        watch::watch,
         routes::list,
         routes::describe,
         routes::delete,

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api::backend::Author;
+use crate::api::disconnect::Closing;
 use crate::api::routes::access::Certificate;
 
 /// Timeout for receiving request headers, which is also the idle timeout of a connection.
@@ -71,12 +72,13 @@ impl Connections {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let ending = self.shutdown.child_token();
         let router = self
             .router
             .clone()
+            .layer(Extension(Closing(ending.clone())))
             .layer(Extension(ConnectInfo(author)))
             .layer(Extension(certificate));
-        let ending = self.shutdown.clone();
         self.tasks.spawn(async move {
             serve_connection(stream, router, ending).await;
             drop(place);
@@ -109,6 +111,7 @@ where
     let ended = match ended {
         Ok(ended) => ended,
         Err(()) => {
+            ending.cancel();
             connection.as_mut().graceful_shutdown();
             match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
                 Ok(ended) => ended,

@@ -28,6 +28,7 @@ pub mod observe;
 pub mod quarantine;
 pub mod upgrade;
 pub mod version;
+pub mod watch;
 
 /// `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -152,9 +152,14 @@ pub struct Apply {
     /// Validate and report what would change, without writing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Delete the other objects of the domains concerned, except Functions and the endpoints of containers.
+    /// Delete the other objects of the domains concerned, except those of other owners, Functions and the endpoints of
+    /// containers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub prune: bool,
+    /// Make this the owner of the objects that have none, and refuse to change those of another owner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
+    pub owner: Option<String>,
     /// A random number under which `/v1/progress/{id}` reports on this request.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = Int64, maximum = 4294967295.0)]

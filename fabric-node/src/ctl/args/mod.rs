@@ -292,10 +292,14 @@ pub struct ApplyArgs {
     #[arg(short = 'R', long)]
     pub recursive: bool,
 
-    /// Delete objects that are not in the manifests, in the domains that they define, except Functions and the
-    /// endpoints of containers
+    /// Delete objects that are not in the manifests, in the domains that they define, except those of other owners,
+    /// Functions and the endpoints of containers
     #[arg(long)]
     pub prune: bool,
+
+    /// Mark the objects as managed by NAME; --prune then deletes only objects of this owner
+    #[arg(long, value_name = "NAME")]
+    pub owner: Option<Label>,
 
     /// Wait until all reachable hosts have applied the change (exit code 75 after 30 s)
     #[arg(long)]

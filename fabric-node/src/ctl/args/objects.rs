@@ -81,6 +81,9 @@ pub struct CompareArgs {
     /// Include what `apply --prune` would delete
     #[arg(long, conflicts_with = "at")]
     pub prune: bool,
+    /// Compare as `apply --owner NAME` would
+    #[arg(long, value_name = "NAME", conflicts_with = "at")]
+    pub owner: Option<Label>,
     /// The domain to compare with an earlier state
     #[arg(short, long, required_unless_present = "files")]
     pub domain: Option<Label>,

@@ -132,12 +132,20 @@ impl Client {
         pause: Duration,
         into: &mut impl io::Write,
     ) -> Result<(), Problem> {
-        let silent = |_| Problem::Silent(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()));
+        let mut chunks = self.open(method, path, body).await?;
+        while let Some(chunk) = chunks.next(pause).await? {
+            into.write_all(&chunk).map_err(Problem::Written)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request whose response is read as it arrives.
+    pub(crate) async fn open(&self, method: Method, path: &str, body: Bytes) -> Result<Chunks, Problem> {
         let (response, _driver) = timeout(REQUEST_TIMEOUT, self.send(method, path, body, None))
             .await
             .map_err(silent)??;
         let status = response.status();
-        let mut body = response.into_body();
+        let body = response.into_body();
         if !status.is_success() {
             let answer = timeout(REQUEST_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect())
                 .await
@@ -145,13 +153,7 @@ impl Client {
             let answer = answer.map_err(|error| Problem::Silent(error.to_string()))?;
             return Err(error_from_response(status, &answer.to_bytes()));
         }
-        while let Some(frame) = timeout(pause, body.frame()).await.map_err(silent)? {
-            let frame = frame.map_err(|error| Problem::Silent(error.to_string()))?;
-            if let Some(data) = frame.data_ref() {
-                into.write_all(data).map_err(Problem::Written)?;
-            }
-        }
-        Ok(())
+        Ok(Chunks { body, _driver })
     }
 
     async fn request<T: DeserializeOwned>(
@@ -222,6 +224,25 @@ impl Client {
             .map_err(|error| self.connection_problem(&error))?;
         Ok((response, driver))
     }
+}
+
+/// The body of a response.
+pub(crate) struct Chunks {
+    body: Incoming,
+    _driver: AbortOnDropHandle<()>,
+}
+
+impl Chunks {
+    /// The next chunk, or `None` at the end. Fails if nothing arrives within `pause`.
+    pub(crate) async fn next(&mut self, pause: Duration) -> Result<Option<Bytes>, Problem> {
+        let frame = timeout(pause, self.body.frame()).await.map_err(silent)?.transpose();
+        let frame = frame.map_err(|error| Problem::Silent(error.to_string()))?;
+        Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+    }
+}
+
+fn silent(_: tokio::time::error::Elapsed) -> Problem {
+    Problem::Silent(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))
 }
 
 fn error_from_response(status: StatusCode, answer: &[u8]) -> Problem {

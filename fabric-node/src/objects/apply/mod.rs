@@ -1,6 +1,7 @@
 //! Parses, admits and writes manifests. All validation happens before the first write.
 
 mod floating;
+mod owner;
 mod plan;
 mod request;
 mod write;
@@ -56,12 +57,13 @@ pub(crate) async fn apply(
     store.membership.check_member()?;
     let large = request.objects.len() > BATCH_RECORDS_MAX
         || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE_MANIFEST_BYTES;
-    let documents = if large {
+    let mut documents = if large {
         blocking(|| request::parse(&request))
     } else {
         request::parse(&request)
     }?;
     request.objects = Vec::new();
+    let owner = owner::assign(&request, &mut documents)?;
     let asked = request::preconditions(&documents, only_if)?;
     let located = |error| request::with_field_lines(error, &request.manifests);
     request::check_cluster_version(store, &documents).map_err(located)?;
@@ -70,7 +72,7 @@ pub(crate) async fn apply(
         .iter()
         .try_for_each(|it| author.check(it.object.domain.as_str(), true))?;
     let writer = writer(store, &documents, &request).await?;
-    let planned = unless_client_leaves(plan(store, author, &documents, &request)).await?;
+    let planned = unless_client_leaves(plan(store, author, &documents, &request, owner.as_ref())).await?;
     let (mut plans, locks) = planned.map_err(located)?;
     request.manifests = Vec::new();
     let guarded = write::guarded(&plans, &documents, asked);
@@ -150,10 +152,12 @@ async fn plan<'a>(
     author: &Author,
     documents: &[Document],
     request: &Apply,
+    owner: Option<&Label>,
 ) -> Result<(Vec<Plan>, Locks<'a>), ApiError> {
     let objects: Vec<Object> = documents.iter().map(|it| it.object.clone()).collect();
-    // An editor's permission depends on the stored objects, so they must not change meanwhile.
+    // What an editor or an owner may do depends on the stored objects, so they must not change meanwhile.
     let exclusive = request.prune
+        || owner.is_some()
         || objects.len() > BATCH_RECORDS_MAX
         || matches!(author, Author::Restricted(..))
         || objects.iter().any(floating::lacks_address);
@@ -170,7 +174,7 @@ async fn plan<'a>(
         drop(objects);
         let mut contested = BTreeSet::new();
         loop {
-            let plans = blocking(|| plan_on_snapshot(store, author, documents, request.prune, &contested))?;
+            let plans = blocking(|| plan_on_snapshot(store, author, documents, request.prune, owner, &contested))?;
             let planned = if request.dry_run { &[] } else { &plans[..] };
             let held = floating::claim_addresses(store, planned, documents).await;
             if held.is_subset(&contested) {
@@ -200,16 +204,18 @@ fn plan_on_snapshot(
     author: &Author,
     documents: &[Document],
     prune: bool,
+    owner: Option<&Label>,
     contested: &BTreeSet<IpAddr>,
 ) -> Result<Vec<Plan>, ApiError> {
     let mut catalogue = store.views.with_catalogue(Catalogue::clone);
     catalogue.contested.clone_from(contested);
     let mut objects = Vec::from_iter(documents.iter().map(|it| it.object.clone()));
+    owner::keep_stored(&catalogue, &mut objects, owner);
     if let Author::Restricted(..) = author {
         inherit_quotas(&catalogue, &mut objects);
     }
     let pruned = if prune {
-        plan::prune(&mut catalogue, author, &objects)?
+        plan::prune(&mut catalogue, author, &objects, owner)?
     } else {
         Pruned::new()
     };
@@ -226,7 +232,9 @@ fn plan_on_snapshot(
     )?;
     let verdicts = admit(&catalogue, &objects);
     drop(objects);
-    plan::plans(store, verdicts, pruned, documents)
+    let plans = plan::plans(store, verdicts, pruned, documents)?;
+    owner.map_or(Ok(()), |owner| owner::check(&plans, owner))?;
+    Ok(plans)
 }
 
 /// A tenant's manifest need not repeat the quota that the admin has set.

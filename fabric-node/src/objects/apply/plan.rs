@@ -33,14 +33,20 @@ pub(super) struct Plan {
     pub(super) order: Batches,
 }
 
-/// Finds the stored objects that are missing from the manifests, and removes them from the snapshot `catalogue`.
-pub(super) fn prune(catalogue: &mut Catalogue, author: &Author, objects: &[Object]) -> Result<Pruned, ApiError> {
+/// Finds the stored objects of `owner` that are missing from the manifests, and removes them from the snapshot
+/// `catalogue`.
+pub(super) fn prune(
+    catalogue: &mut Catalogue,
+    author: &Author,
+    objects: &[Object],
+    owner: Option<&Label>,
+) -> Result<Pruned, ApiError> {
     let (mut parts, mut pruned) = (BTreeMap::<_, Vec<_>>::new(), Pruned::new());
     objects
         .iter()
         .for_each(|it| parts.entry(&it.domain).or_default().push(it));
     for (domain, given) in parts {
-        if !given.iter().any(|it| it.kind() == Kind::Domain) {
+        if owner.is_none() && !given.iter().any(|it| it.kind() == Kind::Domain) {
             return Err(ApiError::refused(format!(
                 "pruning needs the whole domain, but the manifests lack Domain {domain}; nothing was changed"
             )));
@@ -52,7 +58,7 @@ pub(super) fn prune(catalogue: &mut Catalogue, author: &Author, objects: &[Objec
                     Author::Restricted(..) => stored_protected(domain, contents),
                     _ => Vec::new(),
                 };
-                admission::prune(contents, &Vec::from_iter(given.iter().copied().chain(&kept)))
+                admission::prune_owned(contents, &Vec::from_iter(given.iter().copied().chain(&kept)), owner)
             })
             .map_err(|error| match &error {
                 DeleteError::Needed { kind, name, dependants } if let [(user, user_name), ..] = &dependants[..] => {

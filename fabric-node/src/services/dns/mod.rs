@@ -1,4 +1,4 @@
-//! The resolver at each subnet's first address: its transports and per-endpoint limits.
+//! The resolver at each subnet's router address: its transports and per-endpoint limits.
 
 mod forward;
 pub(super) mod reply;

@@ -45,7 +45,11 @@ impl Tracer {
     /// Handles a packet to an address of the router, the resolver or a load balancer.
     fn local(&self, path: Path, from: Workload<'_>) -> Vec<Path> {
         let (to, services) = (path.tuple.destination, &from.segment.services);
-        let resolves = services.dns.is_some() && services.subnets.iter().any(|it| it.router_address() == to.ip());
+        let resolves = services.dns.is_some()
+            && services
+                .subnets
+                .iter()
+                .any(|it| services.router_address(*it) == to.ip());
         let balancer = self.names.get(&to.ip()).map(|it| (Kind::LoadBalancer, it));
         match (path.tuple.protocol, to.port()) {
             (1 | 58, _) => path.end(balancer, "answered on this host".into()),

@@ -286,6 +286,9 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             dhcp: None,
             dns: None,
             multicast_rate: None,
+            router_addresses: Default::default(),
+            allocation_ranges: Default::default(),
+            owner: None,
             description: Description::default(),
         })
     }
@@ -340,6 +343,8 @@ impl TryFrom<EndpointV1> for EndpointSpec {
             port_security: true,
             container: None,
             aliases: Default::default(),
+            binding: None,
+            owner: None,
             allowed_hosts: wire.allowed_hosts.try_into()?,
             description: Description::default(),
         })

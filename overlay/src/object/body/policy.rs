@@ -90,6 +90,7 @@ impl TryFrom<PolicyV1> for SecurityPolicySpec {
             applies_to: wire.applies_to.try_into()?,
             rules: rules.map_err(SpecError::from)?,
             description: Default::default(),
+            owner: None,
         })
     }
 }

@@ -53,6 +53,7 @@ impl TryFrom<RouterV1> for RouterSpec {
         Ok(Self {
             networks: wire.networks.try_into()?,
             description: Default::default(),
+            owner: None,
             routes: routes.collect::<Result<Vec<StaticRoute>, BodyError>>()?.try_into()?,
         })
     }

@@ -18,6 +18,8 @@ fn endpoint() -> Spec {
         port_security: true,
         container: None,
         aliases: Default::default(),
+        binding: None,
+        owner: None,
     })
 }
 
@@ -90,6 +92,9 @@ fn network() -> Spec {
         dhcp: None,
         dns: None,
         multicast_rate: None,
+        router_addresses: Default::default(),
+        allocation_ranges: Default::default(),
+        owner: None,
     })
 }
 
@@ -176,6 +181,8 @@ fn the_largest_objects_fit_into_a_record() {
         port_security: true,
         container: None,
         aliases: Default::default(),
+        binding: None,
+        owner: None,
     };
     let description = "\u{10000}".repeat(256).try_into().unwrap();
     let domain = DomainSpec {

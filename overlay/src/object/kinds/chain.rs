@@ -41,6 +41,10 @@ pub struct ChainSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 /// The connections that a chain applies to.
@@ -142,6 +146,7 @@ impl Definition for ChainSpec {
         Field::new(3, "steps"),
         Field::new(4, "description"),
         Field::new(5, "protected").since(7),
+        Field::new(6, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("APPLIES TO", Cell::Selector("appliesTo")),

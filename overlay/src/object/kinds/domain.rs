@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -87,6 +88,10 @@ pub struct DomainSpec {
     /// Whether traffic between hosts is encrypted; none if unset. Only an admin may change it.
     #[serde(skip_serializing_if = "Encryption::is_none")]
     pub encryption: Encryption,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 impl Definition for DomainSpec {
@@ -97,6 +102,7 @@ impl Definition for DomainSpec {
         Field::new(4, "trustedSigners").since(6),
         Field::new(5, "quota").since(7),
         Field::new(6, "encryption").since(7),
+        Field::new(7, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

@@ -64,10 +64,33 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub aliases: Bounded<DnsName, 32>,
+    /// Where the endpoint is attached, whenever that interface exists. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<Box<NodeBinding>>,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 pub(super) fn enabled() -> bool {
     true
+}
+
+/// The node and interface of an endpoint's workload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct NodeBinding {
+    /// The name of the node.
+    #[schema(value_type = String)]
+    pub node: Label,
+    /// The interface on that node, such as a VM's tap.
+    pub interface: String,
+    /// The destination of a live migration. The endpoint moves there with the first frame on its interface of the same
+    /// name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub standby_node: Option<Label>,
 }
 
 /// The CNI attachment that an endpoint was created for.
@@ -114,6 +137,8 @@ impl Definition for EndpointSpec {
         Field::new(9, "portSecurity").since(4),
         Field::new(10, "container").since(4),
         Field::new(11, "aliases").since(7),
+        Field::new(12, "binding").since(7),
+        Field::new(13, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),

@@ -39,6 +39,10 @@ pub struct FloatingIPSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 /// Stands for an omitted address until admission has chosen one.
@@ -62,6 +66,7 @@ impl Definition for FloatingIPSpec {
         Field::new(3, "endpoint"),
         Field::new(4, "description"),
         Field::new(5, "innerAddress").since(7),
+        Field::new(6, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("GATEWAY", Cell::Spec("gateway")),

@@ -1,5 +1,6 @@
 //! Function: a package that a domain's chains may use.
 
+use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,6 +19,10 @@ pub struct FunctionSpec {
     pub signer: Signer,
     /// The package's manifest.
     pub manifest: FunctionManifest,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 impl FunctionSpec {
@@ -33,6 +38,7 @@ impl FunctionSpec {
                 digest: Digest::of(bytes),
                 signer: signer.ok_or(PackageError::Unsigned)?,
                 manifest,
+                owner: None,
             },
             object,
         ))
@@ -44,6 +50,7 @@ impl Definition for FunctionSpec {
         Field::new(1, "digest"),
         Field::new(2, "signer"),
         Field::new(3, "manifest"),
+        Field::new(4, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("PACKAGE", Cell::Spec("manifest/name")),

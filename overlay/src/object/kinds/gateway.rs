@@ -62,6 +62,10 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 /// How packets leave through a gateway.
@@ -90,6 +94,7 @@ impl Definition for GatewaySpec {
         Field::new(10, "portBlockSize"),
         Field::new(11, "maxPortBlocks"),
         Field::new(12, "description"),
+        Field::new(13, "owner").since(7),
     ];
 
     const COLUMNS: &[Column] = &[

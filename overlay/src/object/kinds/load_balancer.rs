@@ -39,6 +39,10 @@ pub struct LoadBalancerSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 /// A port of a load balancer.
@@ -140,6 +144,7 @@ impl Definition for LoadBalancerSpec {
         Field::new(4, "affinity"),
         Field::new(5, "healthCheck"),
         Field::new(6, "description"),
+        Field::new(7, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("ADDRESSES", Cell::Spec("addresses")),

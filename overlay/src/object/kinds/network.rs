@@ -3,16 +3,21 @@
 use std::net::IpAddr;
 use std::ops::Deref;
 
+use ipnet::IpNet;
+use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::domain::Description;
 use super::services::{Dhcp, Dns};
 use crate::object::SpecError;
+use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
-use crate::types::name::{Mtu, Vni};
+use crate::types::address;
+use crate::types::name::{DomainName, EndpointName, Mtu, Vni};
 use crate::types::prefix::Prefix;
-use crate::types::subnet::Subnet;
+pub use crate::types::range::AddressRange;
+use crate::types::subnet::{Subnet, Unusable};
 
 /// How to handle frames to unknown MAC addresses, and ARP or neighbor solicitations for unknown IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
@@ -57,6 +62,19 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub multicast_rate: Option<PacketRate>,
+    /// The addresses of the router, DHCP and DNS, at most one per subnet. A subnet without one uses its first address.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub router_addresses: Bounded<IpAddr, { Subnets::MAX }>,
+    /// Where automatic addresses come from, as `FIRST-LAST` or a prefix. A subnet without a range uses all its
+    /// addresses. Static addresses may lie outside the ranges.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub allocation_ranges: Bounded<AddressRange, 64>,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 impl Definition for NetworkSpec {
@@ -69,6 +87,9 @@ impl Definition for NetworkSpec {
         Field::new(6, "dhcp").since(4),
         Field::new(7, "dns").since(4),
         Field::new(8, "multicastRate").since(4),
+        Field::new(9, "routerAddresses").since(7),
+        Field::new(10, "allocationRanges").since(7),
+        Field::new(11, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
@@ -92,8 +113,54 @@ impl NetworkSpec {
             .subnets
             .iter()
             .filter(|subnet| subnet.net().contains(&prefix.net()));
-        let mut gateways = parted.map(|subnet| (subnet.router_address(), *subnet));
+        let mut gateways = parted.map(|subnet| (self.router_address(*subnet), *subnet));
         gateways.find(|(gateway, _)| prefix.contains(*gateway))
+    }
+
+    /// The router's address in one of the subnets.
+    #[must_use]
+    pub fn router_address(&self, subnet: Subnet) -> IpAddr {
+        subnet.router_address_among(&self.router_addresses)
+    }
+
+    /// Checks that a workload can have an address of one of the subnets.
+    pub fn check_assignable(&self, subnet: Subnet, address: IpAddr) -> Result<(), Unusable> {
+        subnet.check_assignable_beside(&self.router_addresses, address)
+    }
+
+    /// Whether a workload can have the address in this network.
+    pub(crate) fn is_assignable(&self, address: IpAddr) -> bool {
+        let subnet = self.subnet_of(address);
+        subnet.is_some_and(|subnet| self.check_assignable(subnet, address).is_ok())
+    }
+
+    /// The allocation ranges that lie within a subnet.
+    pub(crate) fn ranges_in(&self, subnet: Subnet) -> impl Iterator<Item = AddressRange> {
+        let is_within = move |range: &AddressRange| {
+            let (first, last) = range.bounds();
+            subnet.contains(first) && subnet.contains(last)
+        };
+        self.allocation_ranges.iter().copied().filter(is_within)
+    }
+
+    /// The addresses that may be allocated to an endpoint in one of the subnets, in order of preference.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        domain: &'a DomainName,
+        endpoint: &'a EndpointName,
+        subnet: Subnet,
+    ) -> impl Iterator<Item = IpAddr> + 'a {
+        let ranges = Vec::from_iter(self.ranges_in(subnet));
+        let all: Box<dyn Iterator<Item = IpAddr> + Send + 'a> = match subnet.net() {
+            _ if !ranges.is_empty() => Box::new(address::in_ranges(domain, endpoint, ranges)),
+            IpNet::V6(net) => Box::new(address::ipv6(domain, endpoint, net).map(IpAddr::V6)),
+            // That sequence omits the first address, which is free if the router has another.
+            IpNet::V4(net) => {
+                let others = address::ipv4(domain, endpoint, net, |_| false).map(IpAddr::V4);
+                Box::new(others.chain([subnet.router_address()]))
+            }
+        };
+        all.filter(move |address| self.check_assignable(subnet, *address).is_ok())
     }
 }
 

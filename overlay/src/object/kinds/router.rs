@@ -1,4 +1,4 @@
-//! Router: connects networks of a domain. It has the same MAC address on every host, and the first usable address of
+//! Router: connects networks of a domain. It has the same MAC address on every host, and the router address of
 //! each connected subnet.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,10 @@ pub struct RouterSpec {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     pub description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub owner: Option<Label>,
 }
 
 impl Definition for RouterSpec {
@@ -38,6 +42,7 @@ impl Definition for RouterSpec {
         Field::new(1, "networks"),
         Field::new(2, "routes"),
         Field::new(3, "description").since(3),
+        Field::new(4, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[("NETWORKS", Cell::Spec("networks")), ("ROUTES", Cell::Count("routes"))];
 

@@ -37,7 +37,7 @@ pub struct Dhcp {
     pub default_route: bool,
 }
 
-/// The resolver at each subnet's first address.
+/// The resolver at each subnet's router address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dns {

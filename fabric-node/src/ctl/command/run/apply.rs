@@ -27,6 +27,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             wait: args.wait,
             dry_run: args.dry_run,
             prune: args.prune,
+            owner: args.owner.as_ref().map(ToString::to_string),
             progress_id,
         };
         let path = format!("/v1/apply{}", replicas_parameter('?', args.replicas));
@@ -60,6 +61,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             manifests: files::read_for_apply(&args.files, args.recursive, args.prune)?,
             dry_run: true,
             prune: args.prune,
+            owner: args.owner.as_ref().map(ToString::to_string),
             ..Apply::default()
         };
         let mut answer: Applied = self.client.post("/v1/apply", &request).await?;

@@ -4,17 +4,25 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
+use bytes::Bytes;
+use hyper::Method;
 use overlay::object::endpoint::Labels;
+use overlay::object::policy::Selector;
 use serde::{Deserialize as _, Serialize};
 
 use super::{Session, list_path, object_path};
-use crate::api::types::error::Code;
+use crate::api::types::watch::WatchEvent;
 use crate::api::types::{Object, Peer, PeerState, Status};
 use crate::ctl::args::{ListArgs, NamedArgs, Output};
 use crate::ctl::error::Problem;
 use crate::ctl::output::{show, tables};
 
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause in a watch stream. The daemon sends a heartbeat far more often.
+const SILENCE_MAX: Duration = Duration::from_secs(70);
+
+/// The kind's position in the arguments, the domain and the name: the order of the output.
+type ObjectKey = (Option<usize>, String, String);
+type Objects = BTreeMap<ObjectKey, Object>;
 
 #[derive(Serialize)]
 struct Node {
@@ -26,30 +34,69 @@ struct Node {
 
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn get(&mut self, args: ListArgs) -> Result<(), Problem> {
-        let mut objects = self.fetch(&args).await?;
-        self.print(&args, &objects)?;
+        // A watch also starts with this, so that a wrong name or domain is an error.
+        let objects = self.fetch(&args).await?;
         if !args.watch {
-            return Ok(());
+            return self.print(&args, &objects);
         }
-        let key = |it: &Object| format!("{} {}", it.kind, name(it));
+        drop(objects);
+        let mut shown = None;
         loop {
-            tokio::time::sleep(WATCH_INTERVAL).await;
-            let mut before: BTreeMap<_, _> = objects.into_iter().map(|it| (key(&it), it)).collect();
-            objects = match self.fetch(&args).await {
-                Err(Problem::Api(error)) if error.code == Code::NotFound => Vec::new(),
-                other => other?,
-            };
-            let changed: Vec<_> = objects
-                .iter()
-                .filter(|it| before.remove(&key(it)).as_ref() != Some(it))
-                .cloned()
-                .collect();
-            if !changed.is_empty() {
-                self.print(&args, &changed)?;
+            self.watch(&args, &mut shown).await?;
+        }
+    }
+
+    /// Follows one watch stream to its end. `shown` has the printed objects, once there has been output.
+    async fn watch(&mut self, args: &ListArgs, shown: &mut Option<Objects>) -> Result<(), Problem> {
+        let kinds = Vec::from_iter(args.kinds.iter().map(ToString::to_string));
+        let domain = args.domain.as_ref().map(|it| format!("&domain={it}"));
+        let path = format!("/v1/watch?kinds={}{}", kinds.join(","), domain.unwrap_or_default());
+        let mut chunks = self.client.open(Method::GET, &path, Bytes::new()).await?;
+        let key = |kind: &str, domain, name| (kinds.iter().position(|it| it == kind), domain, name);
+        // Objects that the new stream does not repeat were deleted in between.
+        let mut batch = BTreeMap::from_iter(shown.iter().flatten().map(|(key, _)| (key.clone(), None)));
+        let mut pending = Vec::new();
+        while let Some(chunk) = chunks.next(SILENCE_MAX).await? {
+            pending.extend(chunk);
+            let complete = pending.iter().rposition(|it| *it == b'\n').map_or(0, |at| at + 1);
+            for event in serde_json::Deserializer::from_slice(pending.drain(..complete).as_slice()).into_iter() {
+                match event.map_err(|error| Problem::Silent(format!("not understood: {error}")))? {
+                    WatchEvent::Added { object } | WatchEvent::Modified { object } => {
+                        let key = key(&object.kind, object.domain.clone(), object.name.clone());
+                        batch.insert(key, Some(object).filter(|it| is_selected(args, it)));
+                    }
+                    WatchEvent::Deleted { kind, domain, name } => drop(batch.insert(key(&kind, domain, name), None)),
+                    WatchEvent::Synced => self.print_changes(args, std::mem::take(&mut batch), shown)?,
+                }
             }
-            before
-                .keys()
-                .try_for_each(|it| writeln!(self.err, "{it} was deleted or no longer matches"))?;
+        }
+        Ok(())
+    }
+
+    fn print_changes(
+        &mut self,
+        args: &ListArgs,
+        batch: BTreeMap<ObjectKey, Option<Object>>,
+        shown: &mut Option<Objects>,
+    ) -> Result<(), Problem> {
+        let (is_first, shown, mut changed) = (shown.is_none(), shown.get_or_insert_default(), Vec::new());
+        for (key, object) in batch {
+            if let Some(object) = object {
+                if shown.insert(key, object.clone()).as_ref() != Some(&object) {
+                    changed.push(object);
+                }
+            } else if let Some(gone) = shown.remove(&key) {
+                writeln!(
+                    self.err,
+                    "{} {} was deleted or no longer matches",
+                    gone.kind,
+                    name(&gone)
+                )?;
+            }
+        }
+        match is_first || !changed.is_empty() {
+            true => self.print(args, &changed),
+            false => Ok(()),
         }
     }
 
@@ -72,11 +119,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                 );
             }
         }
-        if let Some(selector) = &args.selector {
-            objects.retain(|it| {
-                it.kind == "Endpoint" && selector.selects(&Labels::deserialize(&it.spec["labels"]).unwrap_or_default())
-            });
-        }
+        objects.retain(|it| is_selected(args, it));
         Ok(objects)
     }
 
@@ -125,6 +168,13 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             tables::grid(&["NAME", "ID", "STATE", "ADDRESSES"], it.iter().map(row))
         })
     }
+}
+
+fn is_selected(args: &ListArgs, object: &Object) -> bool {
+    let mut names = args.name.iter().chain(&args.more_names);
+    let labels = || Labels::deserialize(&object.spec["labels"]).unwrap_or_default();
+    let selects = |selector: &Selector| object.kind == "Endpoint" && selector.selects(&labels());
+    (args.name.is_none() || names.any(|it| it.as_str() == object.name)) && args.selector.as_ref().is_none_or(selects)
 }
 
 fn name(object: &Object) -> String {

@@ -9,6 +9,7 @@ mod selector_index;
 
 use std::sync::Arc;
 
+use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -43,6 +44,8 @@ pub struct SecurityPolicySpec {
     pub rules: Rules,
     /// A free-form description.
     pub description: Description,
+    /// The tool or team that manages the policy.
+    pub owner: Option<Label>,
 }
 
 impl Definition for SecurityPolicySpec {
@@ -53,6 +56,7 @@ impl Definition for SecurityPolicySpec {
         Field::new(4, "egress"),
         Field::new(5, "description").since(7),
         Field::new(6, "protected").since(7),
+        Field::new(7, "owner").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("PRIORITY", Cell::Spec("priority")),
@@ -146,6 +150,10 @@ struct Raw {
     #[serde(default, skip_serializing_if = "Description::is_empty")]
     #[schema(value_type = String)]
     description: Description,
+    /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    owner: Option<Label>,
 }
 
 impl TryFrom<Raw> for SecurityPolicySpec {
@@ -161,6 +169,7 @@ impl TryFrom<Raw> for SecurityPolicySpec {
             applies_to: raw.applies_to,
             rules: Rules::new(ingress, egress)?,
             description: raw.description,
+            owner: raw.owner,
         })
     }
 }
@@ -174,6 +183,7 @@ impl From<SecurityPolicySpec> for Raw {
             ingress: spec.rules.ingress.iter().cloned().map(Ingress).collect(),
             egress: spec.rules.egress.iter().cloned().map(Egress).collect(),
             description: spec.description,
+            owner: spec.owner,
         }
     }
 }

@@ -1,0 +1,193 @@
+//! The watch stream. It reads a changed domain's objects again and sends the differences, so a slow client skips
+//! intermediate states and never makes a queue grow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Extension, State};
+use axum::http::{Extensions, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use membership::id::Label;
+use overlay::object::Kind;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::access::{self, Certificate};
+use super::{Daemon, kind_of, label, query};
+use crate::api::backend::{Author, Backend};
+use crate::api::disconnect::Closing;
+use crate::api::types::error::{ApiError, Code};
+use crate::api::types::watch::{WatchEvent, WatchQuery};
+use crate::shares::Semaphores;
+
+/// The longest time without a line.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// Some status, such as a node's liveness, changes without a notification. All objects are therefore read again at this
+/// interval, or less often if that would take more than a fiftieth of the time.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const REFRESH_SHARE: u32 = 50;
+
+/// Makes the watches of one editor or viewer take turns.
+pub(super) type Turns = Arc<Semaphores<Label>>;
+
+struct Watch {
+    daemon: Arc<dyn Backend>,
+    author: Author,
+    certificate: Certificate,
+    kinds: BTreeSet<Kind>,
+    /// `None` for all domains.
+    domains: Option<BTreeSet<Label>>,
+    turn: Arc<Semaphore>,
+    changes: BoxStream<'static, BTreeSet<Label>>,
+    /// A hash of each object as it was last sent, by domain and kind, then by name.
+    sent: BTreeMap<(Label, Kind), BTreeMap<String, u64>>,
+    hasher: RandomState,
+    /// When the next batch is due at the latest. `None` before the first.
+    heartbeat_at: Option<Instant>,
+    refresh_at: Instant,
+    end_at: Option<Instant>,
+}
+
+/// Streams the objects and their changes, one JSON event per line. The stream starts with `added` for every object, and
+/// then `synced`. It ends after five minutes at most; connect again, and replace your copy at the first `synced`.
+#[utoipa::path(get, path = "/v1/watch", params(WatchQuery),
+    responses((status = 200, body = WatchEvent, content_type = "application/x-ndjson")))]
+pub(super) async fn watch(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    Extension(turns): Extension<Turns>,
+    uri: Uri,
+    extensions: Extensions,
+) -> Result<Response, ApiError> {
+    let ask: WatchQuery = query(&uri)?;
+    ask.domain.iter().try_for_each(|it| author.check(it, false))?;
+    let (readable, turn) = match &author {
+        Author::Restricted(name, role) => (Some(role.domains.iter().cloned().collect()), turns.of(name)),
+        Author::Local(_) | Author::Certified(_) => (None, Arc::new(Semaphore::new(1))),
+    };
+    let watch = Watch {
+        kinds: match &ask.kinds {
+            Some(kinds) => kinds.split(',').map(kind_of).collect::<Result<_, _>>()?,
+            None => Kind::ALL.into(),
+        },
+        domains: ask
+            .domain
+            .as_deref()
+            .map(label)
+            .transpose()?
+            .map(|it| [it].into())
+            .or(readable),
+        turn,
+        changes: daemon.changed_domains()?,
+        daemon,
+        author,
+        certificate: extensions.get().cloned().unwrap_or_default(),
+        sent: BTreeMap::new(),
+        hasher: RandomState::new(),
+        heartbeat_at: None,
+        refresh_at: Instant::now() + REFRESH_INTERVAL,
+        end_at: ask.seconds.map(|it| Instant::now() + Duration::from_secs(it.into())),
+    };
+    let Closing(closing) = extensions.get().cloned().unwrap_or_default();
+    let batches = stream::unfold(watch, |mut watch| async move {
+        Some((Ok::<_, Infallible>(watch.next_batch().await?), watch))
+    });
+    let body = Body::from_stream(batches.take_until(closing.cancelled_owned()));
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}
+
+impl Watch {
+    /// Waits for changes, and returns their lines. Returns `None` to end the stream.
+    async fn next_batch(&mut self) -> Option<Vec<u8>> {
+        let mut lines = Vec::new();
+        loop {
+            let (domains, is_refresh) = self.wait().await?;
+            if access::is_revoked(&*self.daemon, &self.author, &self.certificate) {
+                return None;
+            }
+            let turn = self.turn.clone().acquire_owned().await.ok()?;
+            let begun = Instant::now();
+            for domain in &domains {
+                for kind in self.kinds.clone() {
+                    self.compare(domain, kind, &mut lines).await.ok()?;
+                }
+            }
+            let took = begun.elapsed();
+            if is_refresh {
+                self.refresh_at = Instant::now() + REFRESH_INTERVAL.max(took * REFRESH_SHARE);
+            }
+            // The pause keeps a watch of a large, busy domain from taking a whole CPU.
+            tokio::spawn(async move {
+                sleep(took).await;
+                drop(turn);
+            });
+            if !lines.is_empty() || self.heartbeat_at.is_none_or(|due| due <= Instant::now()) {
+                self.heartbeat_at = Some(Instant::now() + HEARTBEAT_INTERVAL);
+                self.push(&WatchEvent::Synced, &mut lines);
+                return Some(lines);
+            }
+        }
+    }
+
+    /// Returns the domains to read, and whether this is the periodic refresh.
+    async fn wait(&mut self) -> Option<(BTreeSet<Label>, bool)> {
+        let Some(heartbeat_at) = self.heartbeat_at else {
+            let all = self.changes.next().await?;
+            return Some((self.visible(all), false));
+        };
+        tokio::select! {
+            biased;
+            () = sleep_until(self.end_at.unwrap_or(heartbeat_at)), if self.end_at.is_some() => None,
+            () = sleep_until(self.refresh_at) => Some((self.sent.keys().map(|(it, _)| it.clone()).collect(), true)),
+            changed = self.changes.next() => Some((self.visible(changed?), false)),
+            () = sleep_until(heartbeat_at) => Some((BTreeSet::new(), false)),
+        }
+    }
+
+    fn visible(&self, mut domains: BTreeSet<Label>) -> BTreeSet<Label> {
+        domains.retain(|it| self.domains.as_ref().is_none_or(|visible| visible.contains(it)));
+        domains
+    }
+
+    /// Adds an event for each object of a kind that differs from what was sent.
+    async fn compare(&mut self, domain: &Label, kind: Kind, lines: &mut Vec<u8>) -> Result<(), ApiError> {
+        let objects = match self.daemon.list(kind, Some(domain)).await {
+            Err(error) if error.code == Code::NotFound => Vec::new(),
+            listed => listed?,
+        };
+        let key = (domain.clone(), kind);
+        let (mut before, mut after) = (self.sent.remove(&key).unwrap_or_default(), BTreeMap::new());
+        for object in objects {
+            let state = serde_json::to_vec(&(&object.version, &object.status)).unwrap_or_default();
+            let hash = self.hasher.hash_one(state);
+            after.insert(object.name.clone(), hash);
+            match before.remove(&object.name) {
+                None => self.push(&WatchEvent::Added { object }, lines),
+                Some(sent) if sent != hash => self.push(&WatchEvent::Modified { object }, lines),
+                Some(_) => {}
+            }
+        }
+        for name in before.into_keys() {
+            let (kind, domain) = (kind.to_string(), domain.to_string());
+            self.push(&WatchEvent::Deleted { kind, domain, name }, lines);
+        }
+        if !after.is_empty() {
+            self.sent.insert(key, after);
+        }
+        Ok(())
+    }
+
+    fn push(&self, event: &WatchEvent, lines: &mut Vec<u8>) {
+        let mut json = serde_json::json!(event);
+        if let Author::Restricted(..) = self.author {
+            access::redact_other_domains(&mut json, &self.author);
+        }
+        lines.extend(format!("{json}\n").into_bytes());
+    }
+}
