@@ -70,7 +70,7 @@ class Soak:
         await self.events.await_active(PREFERRED_NODE)
         await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
         await self.connections.reopen()
-        # The first connections wait for SNAT ports, as a burst does. What they leave must not count against the schedule.
+        # The first connections wait for SNAT ports, as a burst does. Their half-open entries must expire first.
         await asyncio.sleep(LATE_COPY_SECONDS)
 
     async def run_schedule(self, end):
