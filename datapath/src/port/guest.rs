@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use nix::libc;
-use overlay::forwarding::Port;
+use overlay::forwarding::{Port, SERVICE_LINK_LOCAL};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressProtocol};
 use rtnetlink::packet_route::link::In6AddrGenMode;
 use rtnetlink::{AddressMessageBuilder, LinkUnspec};
@@ -170,7 +170,10 @@ async fn set_routes(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Resu
         let (via, backup) = ((default, gateway), BACKUP_METRIC + inner);
         let is_backup = there.iter().any(|route| route.via == via && route.metric == backup);
         if !wanted.default_route || is_backup || !ensure_route(netlink, inner, via, None, &there).await? {
-            if wanted.default_route && !there.iter().any(|route| route.via.0 == default) {
+            // A route from a router advertisement expires, because they are ignored from here on.
+            let is_workloads =
+                |route: &Route| !route.ours && route.via.0 == default && route.via.1 != SERVICE_LINK_LOCAL;
+            if wanted.default_route && !there.iter().any(is_workloads) {
                 ensure_route(netlink, inner, via, Some(backup), &there).await?;
             }
             if gateway.is_ipv6() {

@@ -51,6 +51,10 @@ fn router_address(lab: &Lab) -> Result<()> {
 
     let netns = Netns::make(lab.netns("chosen-box"))?;
     tenant.ctl("fab2", &format!("endpoint attach chosen/box --netns {}", netns.name))?;
+    // The advertised route competes with the one that replaces the old router's.
+    eventually("a router advertisement arrives", || {
+        contains(&output(&netns, "ip", "-6 route show default")?, &["proto ra"])
+    })?;
     for last in [254, 253] {
         tenant.apply(&[network(last)])?;
         eventually("the default routes follow the router", || {
