@@ -1,0 +1,1 @@
+"""The OpenStack Neutron driver for Fabric."""
