@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain encryption fault vm; do
+for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers}; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -18,6 +18,10 @@ usage: lab.sh [--id LAB] COMMAND
                                           --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
+  openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
+  openstack cli ARGUMENT…                 run the openstack client, as admin
+  openstack exec -- CMD…                  run CMD beside the OpenStack servers, their Python environment on the path
+  openstack stop | start [--workers 2]    SIGKILL Neutron; start or restart it with that many API processes
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -139,6 +143,7 @@ make_lab() {
 lab_down() {
     local name host
     stop_nginx
+    stop_openstack
     while read -r host; do
         end_daemon "$host" KILL
     done < <(hosts)
@@ -228,7 +233,7 @@ main() {
     command=$1
     shift
     case $command in
-        up | vm) ;;
+        up | vm | openstack) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

@@ -23,6 +23,7 @@ usage: setup.sh [--for GROUP]…
   libvirt  for tests/libvirt: the group vm, libvirtd without its system service
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
+  openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
@@ -45,6 +46,7 @@ readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
+readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core uwsgi-core uwsgi-plugin-python3)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
@@ -140,10 +142,11 @@ install_cargo_deb() {
     quietly "$log" retry 3 cargo install cargo-deb --version "$CARGO_DEB" --locked --debug || die "cargo-deb cannot be built"
 }
 
-install_python_tools() {
-    local venv=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/python requirements=$here/../tests/ansible/requirements.txt
+# install_python NAME REQUIREMENTS WHAT: a virtual environment in the cache.
+install_python() {
+    local venv=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/$1 requirements=$2
     ! cmp -s "$requirements" "$venv/requirements.txt" || return 0
-    say "installing ansible-core and the Python linters in $venv"
+    say "installing $3 in $venv"
     /usr/bin/python3 -m venv --clear "$venv"
     quietly "$log" retry 3 "$venv/bin/pip" install -r "$requirements" || die "the Python packages cannot be installed"
     cp "$requirements" "$venv/"
@@ -181,10 +184,10 @@ main() {
                 need_value "$@"
                 case $2 in
                     lab | vm | runtimes | package | ansible | bench) groups[$2]=1 ;;
-                    libvirt | nics) groups+=(["$2"]=1 [vm]=1) ;;
+                    libvirt | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, libvirt, nics, runtimes, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, libvirt, nics, runtimes, openstack, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -218,6 +221,7 @@ main() {
     [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
     [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")
     [[ -z ${groups[nics]:-} ]] || packages+=("${NICS[@]}")
+    [[ -z ${groups[openstack]:-} ]] || packages+=("${OPENSTACK[@]}")
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")
     [[ -z ${groups[package]:-} ]] || packages+=("${PACKAGE[@]}")
     [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
@@ -227,7 +231,8 @@ main() {
     install_bpf_linker
     link_debian_rustc
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
-    [[ -z ${groups[ansible]:-} ]] || install_python_tools
+    [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
+    [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Keystone and Tempest"
     [[ -z ${groups[runtimes]:-} ]] || install_netavark
     [[ -z ${groups[vm]:-} ]] || fetch_package_lists
     if [[ -n ${groups[tests]:-} ]]; then

@@ -3,9 +3,10 @@
 # with a subnet for each host; of two hosts it may be a cable from one to the other, with nothing in between.
 # shellcheck disable=SC2154 # lab_id is set by lab.sh
 
-# host_address HOST: its tunnel address.
+# host_address HOST: its tunnel address. The namespace "cloud" of the OpenStack servers is wired like a host.
 host_address() {
     local number=${1#fab}
+    [[ $1 != cloud ]] || number=100
     case $(<"$(state)/underlay") in
         ipv4 | cable) printf '192.0.2.%d' "$number" ;;
         ipv6) printf '2001:db8::%x' "$number" ;;

@@ -10,19 +10,24 @@ make_outside() {
     fi
     hash nginx curl openssl || die "the demo needs nginx, curl and openssl; install them with: $repo/deploy/setup.sh"
     say "applying deploy/examples/outside.yaml on fab1"
-    make_namespace outside
-    # Without an address of its own, a bridge changes its MAC address when a port goes.
-    in_workload outside ip link add br0 address 02:00:00:00:0e:01 up type bridge
-    in_workload outside ip address add 203.0.113.1/24 dev br0
-    for host in $(hosts); do
-        plug_outside "$host"
-    done
+    make_outside_segment
     start_nginx outside
     fabricctl fab1 apply --wait -f "$repo/deploy/examples/outside.yaml" >&2 || die "the gateway's objects were refused"
     attach green job-1 fab1
     for host in fab2 fab3; do
         attach green "web-${host#fab}" "$host"
         start_nginx "green-web-${host#fab}"
+    done
+}
+
+make_outside_segment() {
+    local host
+    make_namespace outside
+    # Without an address of its own, a bridge changes its MAC address when a port goes.
+    in_workload outside ip link add br0 address 02:00:00:00:0e:01 up type bridge
+    in_workload outside ip address add 203.0.113.1/24 dev br0
+    for host in $(hosts); do
+        plug_outside "$host"
     done
 }
 

@@ -1,0 +1,84 @@
+# shellcheck shell=bash
+# OpenStack on a lab: Keystone, Neutron with the driver in deploy/openstack, MariaDB, and a mock of Nova's metadata API.
+# They run in the namespace "cloud", which is on the underlay. The physical network "public" leads to the namespace "outside".
+# shellcheck disable=SC2154 # repo is set by lab.sh
+
+lab_openstack() {
+    local command=${1:-demo}
+    cloud=$(state)/openstack venv=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/openstack
+    (($# == 0)) || shift
+    case $command in
+        demo | up) no_more "openstack $command takes no argument" "$@" ;;
+        cli | exec | start | stop) [[ -d $cloud ]] || die "lab '$lab_id' has no OpenStack; start it with: $(script) openstack up" ;;
+        *) usage_error "openstack takes up, cli, exec, stop, start or nothing, not $command" ;;
+    esac
+    "openstack_$command" "$@"
+}
+
+openstack_up() {
+    [[ ! -e $cloud ]] || die "lab '$lab_id' already has OpenStack; remove the lab with: $(script) down"
+    "$repo/deploy/setup.sh" --for openstack
+    if [[ ! -e $(state) ]]; then
+        make_lab 3 ipv4 ''
+        write_list
+    fi
+    [[ $(<"$(state)/underlay") =~ ^(ipv4|routed)$ ]] || die "openstack needs a lab with the underlay ipv4 or routed"
+    mkdir "$cloud"
+    make_host cloud
+    exists outside || make_outside_segment
+    write_cloud_config
+    fabricctl fab1 user create neutron --ttl 30d --out "$cloud/neutron.pem" >/dev/null
+    say "starting MariaDB and Keystone"
+    start_database
+    start_keystone
+    start_nova_metadata
+    say "creating Neutron's database"
+    create_neutron_database
+    openstack_start --workers 2
+    trap - EXIT
+}
+
+# Installs the driver as it is in the working tree, and starts Neutron.
+openstack_start() {
+    local workers=2
+    if [[ ${1:-} == --workers ]]; then
+        need_value "$@" && workers=$2 && shift 2
+    fi
+    no_more "openstack start takes --workers N" "$@"
+    [[ $workers =~ ^[1-8]$ ]] || usage_error "--workers takes a number from 1 to 8"
+    stop_neutron
+    say "starting Neutron with $workers API processes"
+    install_driver
+    start_neutron "$workers"
+}
+
+openstack_stop() {
+    no_more "openstack stop takes no argument" "$@"
+    stop_neutron
+}
+
+openstack_cli() {
+    in_cloud openstack "$@"
+}
+
+openstack_exec() {
+    if [[ ${1:-} != -- ]] || (($# < 2)); then
+        usage_error "write -- and a command after exec"
+    fi
+    in_cloud "${@:2}"
+}
+
+# in_cloud COMMAND…: as the lab's admin. The caller's OS_* variables are removed, because they may name a real cloud.
+in_cloud() (
+    unset "${!OS_@}"
+    export PATH=$venv/bin:$PATH OS_CLIENT_CONFIG_FILE=$cloud/clouds.yaml OS_CLOUD=admin no_proxy='*'
+    in_workload cloud "$@"
+)
+
+stop_openstack() {
+    local dir cloud
+    cloud=$(state)/openstack
+    for dir in "$cloud"/*/; do
+        stop_server "$(basename "$dir")"
+    done
+}

@@ -1,0 +1,105 @@
+# shellcheck shell=bash
+# The configuration files of the lab's OpenStack servers and clients, in the directory $cloud.
+# shellcheck disable=SC2154 # cloud and venv are set by openstack.sh
+
+# shellcheck disable=SC2034 # used by servers.sh
+readonly KEYSTONE_URL=http://127.0.0.1:5000/v3 NEUTRON_URL=http://127.0.0.1:9696
+# Not the usual link-local address: on a machine in a cloud, a stray request to that would reach the cloud's own service.
+readonly METADATA_ADDRESS=198.51.100.254
+
+write_cloud_config() {
+    openssl rand -hex 16 >"$cloud/password"
+    openssl rand -hex 16 >"$cloud/metadata-secret"
+    keystone_conf >"$cloud/keystone.conf"
+    neutron_conf >"$cloud/neutron.conf"
+    ml2_conf >"$cloud/ml2_conf.ini"
+    { echo clouds: && cloud_entry admin; } >"$cloud/clouds.yaml"
+    touch "$cloud/extra.conf"
+}
+
+database_section() {
+    printf '[database]\nconnection = mysql+pymysql://root@localhost/%s?unix_socket=%s/mariadb/socket\n' "$1" "$cloud"
+}
+
+keystone_conf() {
+    cat <<INI
+$(database_section keystone)
+[fernet_tokens]
+key_repository = $cloud/keys
+[fernet_receipts]
+key_repository = $cloud/keys
+[credential]
+key_repository = $cloud/keys
+[token]
+expiration = 86400
+[identity]
+password_hash_rounds = 4
+INI
+}
+
+neutron_conf() {
+    cat <<INI
+[DEFAULT]
+core_plugin = ml2
+service_plugins = fabric-router
+api_paste_config = $venv/etc/neutron/api-paste.ini
+state_path = $cloud
+transport_url = fake:/
+rpc_workers = 0
+dhcp_agent_notification = false
+notify_nova_on_port_status_changes = false
+notify_nova_on_port_data_changes = false
+$(database_section neutron)
+[oslo_concurrency]
+lock_path = $cloud/locks
+[keystone_authtoken]
+www_authenticate_uri = $KEYSTONE_URL
+auth_url = $KEYSTONE_URL
+auth_type = password
+username = admin
+password = $(<"$cloud/password")
+project_name = admin
+user_domain_id = default
+project_domain_id = default
+interface = public
+INI
+}
+
+ml2_conf() {
+    cat <<INI
+[ml2]
+mechanism_drivers = fabric
+type_drivers = geneve,flat
+tenant_network_types = geneve
+extension_drivers = port_security
+[ml2_type_geneve]
+vni_ranges = 1:4096
+max_header_size = 38
+[ml2_type_flat]
+flat_networks = public
+[fabric]
+urls = $(for host in $(hosts); do echo "https://$(host_address "$host"):7791"; done | paste -sd ,)
+ca_file = $cloud/neutron.pem
+cert_file = $cloud/neutron.pem
+key_file = $cloud/neutron.pem
+external_interfaces = public:ext0
+gateway_nodes = fab1,fab2
+metadata_url = http://$(host_address cloud):8775
+metadata_proxy_shared_secret = $(<"$cloud/metadata-secret")
+metadata_address = $METADATA_ADDRESS
+INI
+}
+
+# cloud_entry NAME: the user NAME in the project NAME, for clouds.yaml.
+cloud_entry() {
+    cat <<YAML
+  $1:
+    auth:
+      auth_url: $KEYSTONE_URL
+      username: $1
+      password: "$(<"$cloud/password")"
+      project_name: $1
+      user_domain_id: default
+      project_domain_id: default
+YAML
+}

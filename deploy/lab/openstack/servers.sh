@@ -1,0 +1,112 @@
+# shellcheck shell=bash
+# Starts and stops the OpenStack servers in the namespace "cloud". Each has a directory $cloud/NAME with its log and pid.
+# shellcheck disable=SC2154 # cloud and venv are set by openstack.sh, repo by lab.sh
+
+# start_server NAME COMMAND…: in a process group of its own.
+start_server() {
+    mkdir -p "$cloud/$1"
+    setsid nsenter --net="/run/netns/$(namespace cloud)" "${@:2}" </dev/null >>"$cloud/$1/log" 2>&1 9>&- &
+    process "$!" >"$cloud/$1/pid" || true
+    disown
+}
+
+# stop_server NAME: also kills its worker processes.
+stop_server() {
+    local pid
+    pid=$(daemon_pid "openstack/$1") || return 0
+    kill -s KILL -- "-$pid" 2>/dev/null || true
+    within 30 group_ended "$pid" || die "$1 (process group $pid) goes on after SIGKILL"
+    rm "$cloud/$1/pid"
+}
+
+group_ended() {
+    ! pgrep --pgroup "$1" --runstates D,R,S,T >/dev/null
+}
+
+# await_server NAME COMMAND…: waits until the command succeeds.
+await_server() {
+    within 180 ready_or_ended "$@" && ! has_ended "$1" && return
+    tail -n 30 "$cloud/$1/log" >&2
+    die "$1 did not start; its log is $cloud/$1/log"
+}
+
+ready_or_ended() {
+    "${@:2}" &>/dev/null || has_ended "$1"
+}
+
+has_ended() {
+    gone "openstack/$1"
+}
+
+serves() {
+    in_workload cloud curl -q -fs --noproxy '*' --max-time 5 "$1"
+}
+
+# start_wsgi NAME PORT PROCESSES: under uWSGI, as OpenStack recommends.
+start_wsgi() {
+    start_server "$1" uwsgi-core --plugin python3 --virtualenv "$venv" --module "$1.wsgi.api:application" \
+        --http-socket "127.0.0.1:$2" --add-header 'Connection: close' --buffer-size 65535 \
+        --master --processes "$3" --threads 4 --lazy-apps --need-app --procname-prefix-spaced "$1"
+}
+
+sql() {
+    mariadb --no-defaults --socket "$cloud/mariadb/socket" "$@"
+}
+
+start_database() {
+    local -a options=(--no-defaults --user=root --datadir="$cloud/mariadb/data" --innodb-log-file-size=16M
+        --innodb-flush-method=nosync --innodb-flush-log-at-trx-commit=0 --innodb-file-per-table=0 --debug-no-sync)
+    mkdir "$cloud/mariadb"
+    quietly "$cloud/setup.log" mariadb-install-db "${options[@]}" || die "MariaDB made no data directory"
+    start_server mariadb /usr/sbin/mariadbd "${options[@]}" --socket="$cloud/mariadb/socket" --skip-networking \
+        --skip-grant-tables --character-set-server=utf8mb3
+    await_server mariadb sql -e 'CREATE DATABASE keystone; CREATE DATABASE neutron'
+}
+
+# manage PROGRAM ARGUMENT…: a command of the Python environment that has to succeed.
+manage() {
+    quietly "$cloud/setup.log" in_workload cloud "$venv/bin/$1" "${@:2}" || die "$1 failed"
+}
+
+start_keystone() {
+    local -a config=(--config-file "$cloud/keystone.conf")
+    manage keystone-manage "${config[@]}" db_sync
+    manage keystone-manage "${config[@]}" fernet_setup --keystone-user root --keystone-group root
+    OS_BOOTSTRAP_PASSWORD=$(<"$cloud/password") manage keystone-manage "${config[@]}" bootstrap \
+        --bootstrap-region-id lab --bootstrap-public-url "$KEYSTONE_URL"
+    OS_KEYSTONE_CONFIG_FILES=$cloud/keystone.conf start_wsgi keystone 5000 1
+    await_server keystone serves "$KEYSTONE_URL"
+    openstack_cli service create --name neutron network >/dev/null
+    openstack_cli endpoint create --region lab network public "$NEUTRON_URL" >/dev/null
+}
+
+create_neutron_database() {
+    manage neutron-db-manage --config-file "$cloud/neutron.conf" upgrade heads
+}
+
+# Builds from a copy, because setuptools writes into the source directory.
+install_driver() {
+    rm -rf "$cloud/driver" "$cloud/driver-source"
+    cp -r "$repo/deploy/openstack" "$cloud/driver-source"
+    manage pip install --no-index --no-deps --no-build-isolation --target "$cloud/driver" "$cloud/driver-source"
+}
+
+# start_neutron API-PROCESSES
+start_neutron() {
+    local -x PYTHONPATH=$cloud/driver OS_NEUTRON_CONFIG_DIR=$cloud OS_NEUTRON_CONFIG_FILES='neutron.conf;ml2_conf.ini;extra.conf'
+    start_wsgi neutron 9696 "$1"
+    start_server neutron-workers "$venv/bin/neutron-periodic-workers"
+    await_server neutron serves "$NEUTRON_URL"
+    await_server neutron-workers true
+}
+
+stop_neutron() {
+    stop_server neutron
+    stop_server neutron-workers
+}
+
+start_nova_metadata() {
+    start_server nova-metadata "$venv/bin/python" "$repo/deploy/lab/openstack/nova_metadata.py" \
+        "$(host_address cloud)" 8775 "$cloud/metadata-secret"
+    await_server nova-metadata vm_listens cloud 8775
+}
