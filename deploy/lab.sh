@@ -21,7 +21,8 @@ usage: lab.sh [--id LAB] COMMAND
   openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
   openstack cli ARGUMENT…                 run the openstack client, as admin
   openstack exec -- CMD…                  run CMD beside the OpenStack servers, their Python environment on the path
-  openstack stop | start [--workers 2]    SIGKILL Neutron; start or restart it with that many API processes
+  openstack stop                          SIGKILL Neutron
+  openstack start [--api 2] [--workers 1] restart Neutron's API, its periodic workers, or both; 0 stops that part
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -143,7 +144,7 @@ make_lab() {
 lab_down() {
     local name host
     stop_nginx
-    stop_openstack
+    stop_servers '*'
     while read -r host; do
         end_daemon "$host" KILL
     done < <(hosts)

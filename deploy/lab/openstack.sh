@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# OpenStack on a lab: Keystone, Neutron with the driver in deploy/openstack, MariaDB, and a mock of Nova's metadata API.
+# OpenStack on a lab: Keystone, Neutron with the driver in deploy/openstack, MariaDB, and a mock of Nova.
 # They run in the namespace "cloud", which is on the underlay. The physical network "public" leads to the namespace "outside".
 # shellcheck disable=SC2154 # repo is set by lab.sh
 
@@ -26,35 +26,40 @@ openstack_up() {
     mkdir "$cloud"
     make_host cloud
     exists outside || make_outside_segment
+    in_workload outside ip address replace 2001:db8:e::1/64 dev br0 nodad
     write_cloud_config
     fabricctl fab1 user create neutron --ttl 30d --out "$cloud/neutron.pem" >/dev/null
     say "starting MariaDB and Keystone"
     start_database
     start_keystone
-    start_nova_metadata
-    say "creating Neutron's database"
+    start_nova
+    say "starting Neutron"
     create_neutron_database
-    openstack_start --workers 2
+    openstack_start --api 2 --workers 1
     trap - EXIT
 }
 
-# Installs the driver as it is in the working tree, and starts Neutron.
+# Installs the driver as it is in the working tree, and restarts the parts of Neutron that are named, or both.
 openstack_start() {
-    local workers=2
-    if [[ ${1:-} == --workers ]]; then
-        need_value "$@" && workers=$2 && shift 2
-    fi
-    no_more "openstack start takes --workers N" "$@"
-    [[ $workers =~ ^[1-8]$ ]] || usage_error "--workers takes a number from 1 to 8"
-    stop_neutron
-    say "starting Neutron with $workers API processes"
+    local api='' workers=''
+    (($#)) || api=2 workers=1
+    while (($#)); do
+        need_value "$@"
+        [[ $2 =~ ^[0-8]$ ]] || usage_error "$1 takes a number from 0 to 8"
+        case $1 in
+            --api) api=$2 ;;
+            --workers) workers=$2 ;;
+            *) usage_error "openstack start takes --api N and --workers N, not $1" ;;
+        esac
+        shift 2
+    done
     install_driver
-    start_neutron "$workers"
+    start_neutron "$api" "$workers"
 }
 
 openstack_stop() {
     no_more "openstack stop takes no argument" "$@"
-    stop_neutron
+    stop_servers 'neutron*'
 }
 
 openstack_cli() {
@@ -74,11 +79,3 @@ in_cloud() (
     export PATH=$venv/bin:$PATH OS_CLIENT_CONFIG_FILE=$cloud/clouds.yaml OS_CLOUD=admin no_proxy='*'
     in_workload cloud "$@"
 )
-
-stop_openstack() {
-    local dir cloud
-    cloud=$(state)/openstack
-    for dir in "$cloud"/*/; do
-        stop_server "$(basename "$dir")"
-    done
-}

@@ -14,7 +14,7 @@ write_cloud_config() {
     neutron_conf >"$cloud/neutron.conf"
     ml2_conf >"$cloud/ml2_conf.ini"
     { echo clouds: && cloud_entry admin; } >"$cloud/clouds.yaml"
-    touch "$cloud/extra.conf"
+    touch "$cloud"/{extra.conf,nova-events}
 }
 
 database_section() {
@@ -47,9 +47,11 @@ state_path = $cloud
 transport_url = fake:/
 rpc_workers = 0
 dhcp_agent_notification = false
-notify_nova_on_port_status_changes = false
-notify_nova_on_port_data_changes = false
+enable_traditional_dhcp = false
 $(database_section neutron)
+[nova]
+auth_type = none
+endpoint = http://$(host_address cloud):8775/v2.1
 [oslo_concurrency]
 lock_path = $cloud/locks
 [keystone_authtoken]
@@ -69,12 +71,12 @@ ml2_conf() {
     cat <<INI
 [ml2]
 mechanism_drivers = fabric
-type_drivers = geneve,flat
-tenant_network_types = geneve
+type_drivers = vxlan,flat
+tenant_network_types = vxlan
 extension_drivers = port_security
-[ml2_type_geneve]
+path_mtu = 1480
+[ml2_type_vxlan]
 vni_ranges = 1:4096
-max_header_size = 38
 [ml2_type_flat]
 flat_networks = public
 [fabric]

@@ -16,7 +16,15 @@ stop_server() {
     pid=$(daemon_pid "openstack/$1") || return 0
     kill -s KILL -- "-$pid" 2>/dev/null || true
     within 30 group_ended "$pid" || die "$1 (process group $pid) goes on after SIGKILL"
-    rm "$cloud/$1/pid"
+    rm "$(state)/openstack/$1/pid"
+}
+
+# stop_servers PATTERN
+stop_servers() {
+    local dir
+    for dir in "$(state)"/openstack/$1/; do
+        stop_server "$(basename "$dir")"
+    done
 }
 
 group_ended() {
@@ -91,22 +99,30 @@ install_driver() {
     manage pip install --no-index --no-deps --no-build-isolation --target "$cloud/driver" "$cloud/driver-source"
 }
 
-# start_neutron API-PROCESSES
+# start_neutron API-PROCESSES WORKERS: restarts each kind with that many processes. An empty number leaves it as it is.
 start_neutron() {
     local -x PYTHONPATH=$cloud/driver OS_NEUTRON_CONFIG_DIR=$cloud OS_NEUTRON_CONFIG_FILES='neutron.conf;ml2_conf.ini;extra.conf'
-    start_wsgi neutron 9696 "$1"
-    start_server neutron-workers "$venv/bin/neutron-periodic-workers"
-    await_server neutron serves "$NEUTRON_URL"
-    await_server neutron-workers true
+    local number
+    [[ -z $1 ]] || stop_server neutron
+    [[ -z $2 ]] || stop_servers 'neutron-worker-*'
+    for ((number = 1; number <= ${2:-0}; number++)); do
+        start_server "neutron-worker-$number" "$venv/bin/neutron-periodic-workers"
+    done
+    if ((${1:-0})); then
+        start_wsgi neutron 9696 "$1"
+        await_server neutron serves "$NEUTRON_URL"
+    fi
+    for ((number = 1; number <= ${2:-0}; number++)); do
+        await_server "neutron-worker-$number" has_children "neutron-worker-$number"
+    done
 }
 
-stop_neutron() {
-    stop_server neutron
-    stop_server neutron-workers
+has_children() {
+    pgrep --parent "$(daemon_pid "openstack/$1")"
 }
 
-start_nova_metadata() {
-    start_server nova-metadata "$venv/bin/python" "$repo/deploy/lab/openstack/nova_metadata.py" \
-        "$(host_address cloud)" 8775 "$cloud/metadata-secret"
-    await_server nova-metadata vm_listens cloud 8775
+start_nova() {
+    start_server nova "$venv/bin/python" "$repo/deploy/lab/openstack/nova.py" \
+        "$(host_address cloud)" 8775 "$cloud/metadata-secret" "$cloud/nova-events"
+    await_server nova vm_listens cloud 8775
 }
