@@ -1,0 +1,130 @@
+"""Makes a domain equal to its rendered objects, apart from those that Fabric refuses."""
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from .client import Node, RefusedError
+from .mirror import Contents
+from .names import Key, Objects, Spec
+
+DELETION_ORDER = ("FloatingIP", "Gateway", "Endpoint", "SecurityPolicy", "Router", "Network")
+# The deny-all policy that an interrupted apply leaves behind.
+FENCE = Key("SecurityPolicy", "0-apply-in-progress")
+
+
+@dataclass
+class Outcome:
+    # The version of each object that the driver left in the domain.
+    versions: dict[Key, str] = field(default_factory=dict)
+    # The reason for each object that is not as rendered.
+    refused: dict[Key, str] = field(default_factory=dict)
+
+    def matches(self, stored: Contents, owner: str) -> bool:
+        """Whether this apply was complete, and the domain is still as it left it."""
+        owned = {key: it.version for key, it in stored.items() if it.owner == owner and not it.in_conflict}
+        return owned == self.versions and not self.refused and FENCE not in stored
+
+
+def apply(node: Node, domain: str, owner: str, rendered: Objects, stored: Contents) -> Outcome:
+    own_key = Key("Domain", domain)
+    own = stored.get(own_key)
+    if own and own.owner != owner:
+        return Outcome(refused=dict.fromkeys([own_key, *rendered], f"the domain does not belong to {owner}"))
+    if not own and not rendered:
+        return Outcome()
+
+    refused = {
+        key: f"it belongs to {stored[key].owner}"
+        for key in rendered
+        if key in stored and stored[key].owner not in (owner, None)
+    }
+    # The other settings of a Domain, such as encryption and quota, are the operator's.
+    objects = {own_key: {**(own and own.spec or {}), "defaultPolicy": "deny"}}
+    objects |= {key: spec for key, spec in rendered.items() if key not in refused}
+    outcome = _Attempt(node, domain, owner, stored, objects, refused).run()
+
+    # Fabric removes the fence only when the very same apply is repeated, and the project may have changed since.
+    if own and FENCE in stored and any(it.user == stored[FENCE].user and it.owner == owner for it in stored.values()):
+        with suppress(RefusedError):
+            node.delete(domain, *FENCE)
+    if not rendered and all(it.owner == owner for it in stored.values()):
+        with suppress(RefusedError):
+            node.delete(domain, *own_key)
+            return Outcome()
+    return outcome
+
+
+@dataclass
+class _Attempt:
+    """Repeats an apply without the objects that Fabric refuses, until it accepts the rest."""
+
+    node: Node
+    domain: str
+    owner: str
+    stored: Contents
+    objects: Objects
+    refused: dict[Key, str]
+    prune: bool = True
+
+    def run(self) -> Outcome:
+        while True:
+            keys = list(self.objects)
+            request = {"owner": self.owner, "prune": self.prune, "objects": [self._manifest(key) for key in keys]}
+            try:
+                applied = self.node.apply(request)["objects"]
+            except RefusedError as error:
+                if error.code == "refused" and self.prune:
+                    self._delete_singly()
+                elif blamed := _blamed(error, keys):
+                    for key, reason in blamed.items():
+                        self._give_up(key, reason)
+                else:
+                    raise
+            else:
+                return Outcome({Key(it["kind"], it["name"]): it["version"] for it in applied}, self.refused)
+
+    def _manifest(self, key: Key) -> Spec:
+        manifest = {"kind": key.kind, "domain": self.domain, "name": key.name, "spec": self.objects[key]}
+        if key.kind == "Domain" and key in self.stored:
+            # The spec is a copy, which must not undo a change that the operator has made since.
+            manifest["version"] = self.stored[key].version
+        return manifest
+
+    def _give_up(self, key: Key, reason: str) -> None:
+        """Falls back to the stored spec if there is one. Otherwise leaves the object out, which denies its traffic."""
+        stored = self.stored.get(key)
+        if key not in self.refused and stored and stored.spec:
+            self.objects[key] = stored.spec
+        else:
+            self.objects.pop(key, None)
+            if key.kind == "Network":
+                # Fabric would name them too, but only a hundred at a time.
+                for other in [other for other, spec in self.objects.items() if spec.get("network") == key.name]:
+                    self._give_up(other, f"its network {key.name} was refused")
+        self.refused.setdefault(key, reason)
+        if not self.prune:
+            self._delete_singly()
+
+    def _delete_singly(self) -> None:
+        """Replaces pruning, which fails as a whole if someone else's object needs one of the driver's."""
+        self.prune = False
+        owned = [key for key, it in self.stored.items() if it.owner == self.owner and key.kind in DELETION_ORDER]
+        for key in sorted(set(owned) - set(self.objects), key=lambda key: DELETION_ORDER.index(key.kind)):
+            try:
+                self.node.delete(self.domain, *key)
+            except RefusedError as error:
+                if error.code != "not_found":
+                    self.refused.setdefault(key, str(error))
+
+
+def _blamed(error: RefusedError, keys: list[Key]) -> dict[Key, str]:
+    blamed = {}
+    for detail in error.details if error.code == "invalid_manifest" else []:
+        if match := re.fullmatch(r"objects\[(\d+)\]", detail.get("source", "")):
+            key, path = keys[int(match[1])], detail.get("field", "spec")
+            # A message may quote the value, and the metadata settings have credentials.
+            reason = "the value is invalid" if ".metadata" in path else detail["message"]
+            if key.kind != "Domain":
+                blamed[key] = f"{path}: {reason}"
+    return blamed

@@ -1,0 +1,119 @@
+"""Renders each security group as a label on its ports and allow-only policies, under the domain's default deny."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
+
+from .model import Port, Prefix, Rule
+from .names import Key, Objects, Spec
+
+ICMP = {4: 1, 6: 58}
+PROTOCOLS_WITH_PORTS = {6: "tcp", 17: "udp", 132: "sctp"}
+ANYWHERE = {4: "0.0.0.0/0", 6: "::/0"}
+IPV4_MAPPED = IPv6Network("::ffff:0:0/96")
+UNFILTERED = "no-port-security"
+CIDRS_PER_RULE = 64
+# This much JSON stays below both limits of a policy: 12,288 stored bytes and 256 rules.
+POLICY_BYTES = 10_000
+
+
+def labels(port: Port) -> dict[str, str]:
+    return {_label(group_id): "" for group_id in port.group_ids} if port.port_security else {UNFILTERED: ""}
+
+
+def render(rules: dict[str, list[Rule]], ports: list[Port]) -> Objects:
+    members: dict[str, list[Port]] = {}
+    for port in ports:
+        for group_id in port.group_ids:
+            members.setdefault(group_id, []).append(port)
+    objects: Objects = {}
+    for group_id in members:
+        for number, spec in enumerate(_split(_entries(rules.get(group_id, []), members))):
+            objects[Key("SecurityPolicy", f"{group_id}-{number}")] = {"appliesTo": _selector(_label(group_id)), **spec}
+    if not all(port.port_security for port in ports):
+        allow = [{"action": "allow"}]
+        spec = {"appliesTo": _selector(UNFILTERED), "ingress": allow, "egress": allow}
+        objects[Key("SecurityPolicy", UNFILTERED)] = spec
+    return objects
+
+
+def unsupported(rule: Rule) -> str | None:
+    """Why Fabric cannot match the rule's protocol, if it cannot."""
+    if rule.low is not None and rule.protocol not in (*PROTOCOLS_WITH_PORTS, ICMP[rule.version]):
+        return "a security group rule can match ports only for TCP, UDP and SCTP"
+    return None
+
+
+def _label(group_id: str) -> str:
+    return f"sg-{group_id}"
+
+
+def _selector(label: str) -> Spec:
+    return {"matchLabels": {label: ""}}
+
+
+def _entries(rules: list[Rule], members: dict[str, list[Port]]) -> Iterator[tuple[str, Spec]]:
+    """Each Fabric rule with its direction."""
+    supported = dict.fromkeys(rule for rule in rules if not unsupported(rule))
+    for rule in supported:
+        peers: list[Spec]
+        if rule.remote_group_id and _other_family(rule) in supported:
+            # A selector matches both families, so it can only stand for a pair of rules.
+            peers = [{"selector": _selector(_label(rule.remote_group_id))}] if rule.version == 4 else []
+        else:
+            cidrs = _cidrs(rule, members)
+            peers = [{"cidrs": cidrs[start : start + CIDRS_PER_RULE]} for start in range(0, len(cidrs), CIDRS_PER_RULE)]
+        side = "from" if rule.direction == "ingress" else "to"
+        for peer in peers:
+            yield rule.direction, {"action": "allow", side: peer, **_traffic(rule)}
+
+
+def _other_family(rule: Rule) -> Rule:
+    version = 6 if rule.version == 4 else 4
+    return replace(
+        rule, version=version, protocol=ICMP[version] if rule.protocol == ICMP[rule.version] else rule.protocol
+    )
+
+
+def _cidrs(rule: Rule, members: dict[str, list[Port]]) -> list[str]:
+    prefixes: list[Prefix]
+    if rule.remote_group_id:
+        ports = members.get(rule.remote_group_id, [])
+        prefixes = [ip_network(address) for port in ports for address in port.addresses]
+        prefixes += [pair.prefix for port in ports for pair in port.pairs]
+    elif rule.remote_prefixes is not None:
+        prefixes = list(rule.remote_prefixes)
+    else:
+        return [ANYWHERE[rule.version]]
+    if rule.version == 4:
+        return [str(prefix) for prefix in collapse_addresses(it for it in prefixes if isinstance(it, IPv4Network))]
+    # IPv4-mapped addresses never appear in packets, and Fabric refuses them.
+    usable = (it for it in prefixes if isinstance(it, IPv6Network) and not it.subnet_of(IPV4_MAPPED))
+    return [str(prefix) for prefix in collapse_addresses(usable)]
+
+
+def _traffic(rule: Rule) -> Spec:
+    spec: Spec
+    if rule.protocol == ICMP[rule.version]:
+        spec = {"protocol": "icmp", "icmpType": rule.low, "icmpCode": rule.high}
+    elif rule.protocol in PROTOCOLS_WITH_PORTS and rule.low is not None:
+        ports = str(rule.low) if rule.low == rule.high else f"{rule.low}-{rule.high}"
+        spec = {"protocol": PROTOCOLS_WITH_PORTS[rule.protocol], "ports": [ports]}
+    else:
+        spec = {"protocol": rule.protocol}
+    return {field: value for field, value in spec.items() if value is not None}
+
+
+def _split(entries: Iterator[tuple[str, Spec]]) -> Iterator[Spec]:
+    spec: Spec = {}
+    size = 0
+    for direction, entry in entries:
+        entry_size = len(json.dumps(entry))
+        if size + entry_size > POLICY_BYTES:
+            yield spec
+            spec, size = {}, 0
+        spec.setdefault(direction, []).append(entry)
+        size += entry_size
+    if spec:
+        yield spec
