@@ -30,6 +30,13 @@ options:
     description: Also delete dependent objects that are not listed.
     type: bool
     default: false
+  owner:
+    description: Mark the applied objects as managed by this name, and refuse to change those of another owner.
+    type: str
+  prune:
+    description: When applying, delete the unlisted objects of the same owner in the domains of the listed ones.
+    type: bool
+    default: false
   wait:
     description: Wait until all reachable hosts have programmed the applied objects.
     type: bool
@@ -40,6 +47,13 @@ EXAMPLES = """
 - name: Apply a manifest
   fabric.cluster.manifest:
     content: "{{ lookup('file', 'red.yaml') }}"
+  run_once: true
+
+- name: Apply it, and delete what was removed from it
+  fabric.cluster.manifest:
+    content: "{{ lookup('file', 'red.yaml') }}"
+    owner: ansible
+    prune: true
   run_once: true
 
 - name: Delete its objects
@@ -55,8 +69,8 @@ objects:
   returned: if state is present
   type: list
 deleted:
-  description: The deleted objects, such as C(Network red/lan).
-  returned: if state is absent
+  description: The deleted or pruned objects, such as C(Network red/lan).
+  returned: always
   type: list
 """
 
@@ -68,17 +82,23 @@ def title(item: dict[str, Any]) -> str:
 def apply(module: AnsibleModule) -> dict[str, Any]:
     text = module.params["content"] or "\n".join(map(json.dumps, module.params["objects"] or []))
     if not text:
-        return {"changed": False, "objects": []}
-    objects = fabricctl(module, "apply", "-f", "-", "--dry-run", stdin=text)["objects"]
-    changes = [item for item in objects if item["action"] != "unchanged"]
+        return {"changed": False, "objects": [], "deleted": []}
+    args = ["apply", "-f", "-"]
+    args += [f"--owner={module.params['owner']}"] if module.params["owner"] else []
+    args += ["--prune"] if module.params["prune"] else []
+    answer = fabricctl(module, *args, "--dry-run", stdin=text)
+    changes = [item for item in answer["objects"] if item["action"] != "unchanged"]
     diff = {
         side: {title(item): item[side] for item in changes if item.get(side) is not None}
         for side in ("before", "after")
     }
+    diff["before"].update({name: {} for name in answer.get("pruned", [])})
     if not module.check_mode:
         wait = ["--wait"] if module.params["wait"] else []
-        objects = fabricctl(module, "apply", "-f", "-", *wait, stdin=text)["objects"]
-    return {"changed": any(item["action"] != "unchanged" for item in objects), "objects": objects, "diff": diff}
+        answer = fabricctl(module, *args, *wait, stdin=text)
+    objects, deleted = answer["objects"], answer.get("pruned", [])
+    changed = bool(deleted) or any(item["action"] != "unchanged" for item in objects)
+    return {"changed": changed, "objects": objects, "deleted": deleted, "diff": diff}
 
 
 def delete_with_dependants(module: AnsibleModule, item: dict[str, Any], *flags: str) -> list[str]:
@@ -112,6 +132,8 @@ def main() -> None:
             "objects": {"type": "list", "elements": "dict"},
             "state": {"choices": ["present", "absent"], "default": "present"},
             "cascade": {"type": "bool", "default": False},
+            "owner": {"type": "str"},
+            "prune": {"type": "bool", "default": False},
             "wait": {"type": "bool", "default": True},
         },
         mutually_exclusive=[("content", "objects")],
