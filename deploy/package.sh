@@ -50,6 +50,13 @@ stage() {
     done
 }
 
+# Builds from a copy, because setuptools writes into the source directory.
+stage_neutron_driver() {
+    cp -r --no-preserve=mode "$repo/deploy/openstack" "$work/driver"
+    env -C "$work/driver" /usr/bin/python3 -I -c 'import sys, setuptools.build_meta as meta; meta.build_wheel(sys.argv[1])' \
+        "$tree/share/fabric" &>"$work/log" || die "the Neutron driver cannot be built: $(tail -n 5 "$work/log")"
+}
+
 build_deb() {
     local name
     name=fabric-node_${version}_$(dpkg --print-architecture).deb
@@ -113,5 +120,6 @@ tree=$work/release
 doc=$tree/share/doc/fabric-node
 mkdir -p "$out"
 stage
+stage_neutron_driver
 [[ -z $deb ]] || build_deb
 build_tarball

@@ -27,19 +27,21 @@ usage: setup.sh [--for GROUP]…
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
-           Podman, Chromium, Node.js, promtool, linters, cargo-deny
+           Podman, Chromium, Node.js, promtool, linters, cargo-deny; cloud-init, unpacked in ~/.cache/fabric/cloud-init
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
 USAGE
 }
 
-# Compilers, the eBPF side's standard library, what the linkers link, what etcd's messages are generated with.
+# Compilers, the eBPF side's standard library, what the linkers link, what etcd's messages are generated with, what builds a wheel.
 readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
-    rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev)
+    rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev
+    python3-setuptools python3-wheel)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light tcpdump wireguard-go)
 readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
-    chromium fonts-liberation prometheus wireguard-tools)
+    chromium fonts-liberation prometheus wireguard-tools
+    python3-{configobj,jinja2,jsonpatch,jsonschema,netifaces,oauthlib,requests,serial,yaml})
 readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
@@ -168,6 +170,16 @@ install_netavark() {
     fi
 }
 
+# It is only unpacked: installed, it would reconfigure this machine at the next boot.
+unpack_cloud_init() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/cloud-init
+    [[ ! -x $prefix/usr/bin/cloud-init ]] || return 0
+    say "unpacking Debian's cloud-init in $prefix"
+    mkdir -p "$prefix"
+    (cd "$prefix" && quietly "$log" retry 3 apt download cloud-init) || die "cloud-init cannot be downloaded"
+    dpkg-deb -x "$prefix"/cloud-init_*.deb "$prefix"
+}
+
 install_console_tools() {
     local console=${here%/*}/fabric-node/console
     ! cmp -s "$console/package-lock.json" "$console/node_modules/.installed" || return 0
@@ -239,6 +251,7 @@ main() {
         install_lints
         install_cargo_deny
         install_console_tools
+        unpack_cloud_init
     fi
 }
 

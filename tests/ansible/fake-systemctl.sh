@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Replaces systemctl on the hosts of hosts.sh, for fabric-node only. guests.sh tests the unit under the real systemd.
+# Replaces systemctl on the hosts of hosts.sh, for fabric-node. guests.sh tests the unit under the real systemd.
 set -eu
 
 # The daemon holds the lock until it has exited.
@@ -27,6 +27,13 @@ stop() {
     ! running || kill "$(</run/daemon.pid)"
     flock --timeout 60 /run/daemon.lock true
 }
+
+# Neutron's units are only logged.
+if [[ ${2:-} == neutron-* ]]; then
+    echo "$*" >>/run/units.log
+    printf 'LoadState=loaded\nActiveState=active\n'
+    exit
+fi
 
 case $1 in
     show) printf 'LoadState=loaded\nActiveState=%s\n' "$(running && echo active || echo inactive)" ;;

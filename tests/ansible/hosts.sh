@@ -9,6 +9,16 @@ on() {
     "$here/fake-ssh.sh" "192.0.2.$1" "$2" </dev/null
 }
 
+build_tarball() {
+    local bin=$FABRIC_BIN
+    # Symbols are a third of a debug build, and every host copies, unpacks and hashes the programs.
+    if [[ -z ${FABRIC_LONG:-} ]]; then
+        bin=$work/bin
+        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni,fabric-netavark}
+    fi
+    FABRIC_BIN=$bin "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
+}
+
 # Runs in the new namespaces, and keeps them alive.
 boot_host() {
     local disk=$1 pid_file=$2 systemctl=$3 directory

@@ -9,13 +9,7 @@ readonly NOT_A_MEMBER='test ! -e /var/lib/fabric/node.json'
 
 prepare() {
     "$repo/deploy/setup.sh" --for ansible ${FABRIC_LONG:+--for long}
-    local bin=$FABRIC_BIN
-    # Symbols are a third of a debug build, and every host copies, unpacks and hashes the programs.
-    if [[ -z ${FABRIC_LONG:-} ]]; then
-        bin=$work/bin
-        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni,fabric-netavark}
-    fi
-    FABRIC_BIN=$bin "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
+    build_tarball
 }
 
 daemon_pids() {

@@ -1,0 +1,3 @@
+---
+- name: Connect Neutron to Fabric
+  ansible.builtin.import_playbook: fabric.cluster.neutron
