@@ -64,7 +64,7 @@ class Node:
     def has_quorum(self) -> bool:
         """False on the minority's side of a partition."""
         answer = self.get("/v1/anchors")
-        return bool(sum(anchor["state"] != "dead" for anchor in answer["anchors"]) >= answer["majority"])
+        return bool(sum(anchor["state"] == "live" for anchor in answer["anchors"]) >= answer["majority"])
 
     def member_names(self) -> set[str]:
         return {member["name"] for member in [self.get("/v1/node"), *self.get("/v1/peers")]}

@@ -31,7 +31,7 @@ INTERFACE = constants.DEVICE_OWNER_ROUTER_INTF
 GATEWAY = constants.DEVICE_OWNER_ROUTER_GW
 FLOATING_IP = constants.DEVICE_OWNER_FLOATINGIP
 
-# A sqlalchemy.orm.Session within a transaction, so that all queries see one state.
+# A session or connection of SQLAlchemy. Reading a project takes a transaction, so that all queries see one state.
 Session = Any
 
 

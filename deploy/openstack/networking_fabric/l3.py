@@ -42,7 +42,7 @@ class FabricRouterPlugin(
         # The mechanism driver sees the other changes, because they create, update or delete a port.
         for callback, resource, event in (
             (_router_changed, resources.ROUTER, events.PRECOMMIT_UPDATE),
-            (_router_changed, resources.ROUTER_GATEWAY, events.PRECOMMIT_UPDATE),
+            (_gateway_changed, resources.ROUTER_GATEWAY, events.PRECOMMIT_UPDATE),
             (_floating_ip_created, resources.FLOATING_IP, events.PRECOMMIT_CREATE),
             (_floating_ip_updated, resources.FLOATING_IP, events.PRECOMMIT_UPDATE),
         ):
@@ -66,6 +66,12 @@ class FabricRouterPlugin(
 
 def _router_changed(*_: Any, payload: Any) -> None:
     _check_and_mark(payload.context, payload.resource_id)
+
+
+def _gateway_changed(*_: Any, payload: Any) -> None:
+    """Called when enable_snat is set, before the port changes. Removing the gateway is always allowed."""
+    if payload.request_body.get("external_gateway_info"):
+        _check_and_mark(payload.context, payload.resource_id)
 
 
 def _floating_ip_created(*_: Any, payload: Any) -> None:

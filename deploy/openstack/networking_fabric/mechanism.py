@@ -31,13 +31,6 @@ CHECKED_PORT_FIELDS = (
     portbindings.HOST_ID,
     portbindings.VNIC_TYPE,
 )
-RENDERED_PORT_FIELDS = (
-    *CHECKED_PORT_FIELDS,
-    "admin_state_up",
-    "port_security_enabled",
-    portbindings.PROFILE,
-    portbindings.VIF_TYPE,
-)
 
 
 class FabricMechanismDriver(api.MechanismDriver):
@@ -116,12 +109,12 @@ class FabricMechanismDriver(api.MechanismDriver):
 
     def update_port_precommit(self, context: Any) -> None:
         port = context.current
-        changed = {name for name in RENDERED_PORT_FIELDS if port.get(name) != context.original.get(name)}
+        changed = {name for name, value in context.original.items() if port.get(name) != value}
         if changed.intersection(CHECKED_PORT_FIELDS):
             _check_port(context.plugin_context, port)
         _block_port(context.plugin_context, port)
-        # A change of the status alone is the driver's own.
-        if changed:
+        # A change of the status alone is the driver's own. After adding a SLAAC address, Neutron reports no change.
+        if changed - {"revision_number", "updated_at"} != {"status"}:
             hooks.mark(context.plugin_context, *_owner_of(port))
 
     def delete_port_precommit(self, context: Any) -> None:

@@ -74,11 +74,9 @@ class Mirror:
         with self._lock:
             return list(self._domains)
 
-    def abandon(self, node: Node) -> None:
-        with self._lock:
-            self._failed = node
-            if self._node == node:
-                self._node = None
+    def avoid(self, node: Node) -> None:
+        """Prefers the other nodes from the next check on."""
+        self._failed = node
 
     def run(self, stopped: threading.Event) -> None:
         while not stopped.is_set():
@@ -114,7 +112,7 @@ class Mirror:
                     if event.get("object", event)["domain"].startswith(self._prefix):
                         events.append(event)
                     continue
-                if stopped.is_set() or (not is_first and self._node != node):
+                if stopped.is_set():
                     return
                 # A node that is cut off reports the others as dead, which must not reach the ports' status.
                 if not is_first and (_has_dead(events) or time.monotonic() > checked_at + QUORUM_INTERVAL):
@@ -124,7 +122,8 @@ class Mirror:
                 self._commit(node, events, is_first)
                 events, is_first = [], False
         except Exception:
-            self.abandon(node)
+            with self._lock:
+                self._node, self._failed = None, node
             raise
 
     def _commit(self, node: Node, events: list[dict[str, Any]], is_first: bool) -> None:

@@ -135,7 +135,7 @@ class Reconciler:
             try:
                 outcome = apply(node, domain, owner, rendered, stored)
             except UnavailableError:
-                self._mirror.abandon(node)
+                self._mirror.avoid(node)
                 raise
             for key, reason in sorted(outcome.refused.items() - applied.outcome.refused.items()):
                 LOG.error("Fabric refused %s %s/%s: %s", key.kind, domain, key.name, reason)

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 
 from . import policies, routers
 from .model import Address, Network, Port, Project, Route, Settings, Subnet
-from .names import Key, Objects, Spec, interface_name, node_name
+from .names import LABEL, Key, Objects, Spec, interface_name, node_name
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
@@ -119,6 +119,7 @@ def _endpoint(port: Port, settings: Settings) -> Spec:
 def _binding(port: Port, settings: Settings) -> Spec:
     binding = {"node": node_name(port.host or "", settings), "interface": interface_name(port.id)}
     # Nova clears migrating_to only some time after it has activated the destination's binding.
-    if port.migration_host and (standby := node_name(port.migration_host, settings)) != binding["node"]:
+    standby = node_name(port.migration_host or "", settings)
+    if standby != binding["node"] and LABEL.fullmatch(standby):
         binding["standbyNode"] = standby
     return binding

@@ -7,7 +7,6 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
 
 import sqlalchemy as sa
 from neutron_lib import context as neutron_context
@@ -44,8 +43,10 @@ def reading() -> Iterator[Session]:
 
 @contextmanager
 def writing() -> Iterator[Session]:
-    with db_api.CONTEXT_WRITER.using(neutron_context.get_admin_context()) as session:
-        yield session
+    """Commits each statement at once, so that a worker that freezes or is cut off holds no lock."""
+    with db_api.CONTEXT_WRITER.get_engine().connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        yield connection
+        connection.commit()
 
 
 def create() -> None:
@@ -97,8 +98,8 @@ class Lease:
             with suppress(db_exception.DBDuplicateEntry), writing() as session:
                 session.execute(LEASE.insert().values(id=1, token=""))
         if not token or token == self._own or now >= self._seen_at + LEASE_SECONDS:
-            self._own = uuid.uuid4().hex
-            self._held_until = now + LEASE_SECONDS if self._swap(token or "", self._own) else 0
+            new = uuid.uuid4().hex
+            self._own, self._held_until = (new, now + LEASE_SECONDS) if self._swap(token or "", new) else (None, 0)
 
     def release(self) -> None:
         self._held_until = 0
@@ -108,5 +109,4 @@ class Lease:
     @staticmethod
     def _swap(old: str, new: str) -> bool:
         with writing() as session:
-            result: Any = session.execute(LEASE.update().where(LEASE.c.token == old).values(token=new))
-            return bool(result.rowcount)
+            return bool(session.execute(LEASE.update().where(LEASE.c.token == old).values(token=new)).rowcount)
