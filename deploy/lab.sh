@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers}; do
+for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo}; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -17,6 +17,8 @@ usage: lab.sh [--id LAB] COMMAND
                                           without options, also a gateway, a load balancer, a chain and an encrypted domain;
                                           --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
+                                          uses the lab if it is up, otherwise a temporary one
+  openstack                               boot guests of two OpenStack projects, with metadata and floating IPs;
                                           uses the lab if it is up, otherwise a temporary one
   openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
   openstack cli ARGUMENT…                 run the openstack client, as admin

@@ -6,9 +6,11 @@
 readonly KEYSTONE_URL=http://127.0.0.1:5000/v3 NEUTRON_URL=http://127.0.0.1:9696
 # Not the usual link-local address: on a machine in a cloud, a stray request to that would reach the cloud's own service.
 readonly METADATA_ADDRESS=198.51.100.254
+# Keystone listens only on the loopback interface of the namespace.
+readonly CLOUD_PASSWORD=lab
 
 write_cloud_config() {
-    openssl rand -hex 16 >"$cloud/password"
+    echo "$CLOUD_PASSWORD" >"$cloud/password"
     openssl rand -hex 16 >"$cloud/metadata-secret"
     keystone_conf >"$cloud/keystone.conf"
     neutron_conf >"$cloud/neutron.conf"
@@ -59,7 +61,7 @@ www_authenticate_uri = $KEYSTONE_URL
 auth_url = $KEYSTONE_URL
 auth_type = password
 username = admin
-password = $(<"$cloud/password")
+password = $CLOUD_PASSWORD
 project_name = admin
 user_domain_id = default
 project_domain_id = default
@@ -72,7 +74,7 @@ ml2_conf() {
 [ml2]
 mechanism_drivers = fabric
 type_drivers = vxlan,flat
-tenant_network_types = vxlan
+project_network_types = vxlan
 extension_drivers = port_security
 path_mtu = 1480
 [ml2_type_vxlan]
@@ -81,9 +83,7 @@ vni_ranges = 1:4096
 flat_networks = public
 [fabric]
 urls = $(for host in $(hosts); do echo "https://$(host_address "$host"):7791"; done | paste -sd ,)
-ca_file = $cloud/neutron.pem
 cert_file = $cloud/neutron.pem
-key_file = $cloud/neutron.pem
 external_interfaces = public:ext0
 gateway_nodes = fab1,fab2
 metadata_url = http://$(host_address cloud):8775
@@ -99,7 +99,7 @@ cloud_entry() {
     auth:
       auth_url: $KEYSTONE_URL
       username: $1
-      password: "$(<"$cloud/password")"
+      password: "$CLOUD_PASSWORD"
       project_name: $1
       user_domain_id: default
       project_domain_id: default

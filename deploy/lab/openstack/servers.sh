@@ -80,7 +80,7 @@ start_keystone() {
     local -a config=(--config-file "$cloud/keystone.conf")
     manage keystone-manage "${config[@]}" db_sync
     manage keystone-manage "${config[@]}" fernet_setup --keystone-user root --keystone-group root
-    OS_BOOTSTRAP_PASSWORD=$(<"$cloud/password") manage keystone-manage "${config[@]}" bootstrap \
+    OS_BOOTSTRAP_PASSWORD=$CLOUD_PASSWORD manage keystone-manage "${config[@]}" bootstrap \
         --bootstrap-region-id lab --bootstrap-public-url "$KEYSTONE_URL"
     OS_KEYSTONE_CONFIG_FILES=$cloud/keystone.conf start_wsgi keystone 5000 1
     await_server keystone serves "$KEYSTONE_URL"
