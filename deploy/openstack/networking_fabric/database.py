@@ -242,9 +242,8 @@ def _interfaces(session: Session, project_id: str) -> list[RouterPort]:
 def _floating_ips(session: Session, project_id: str) -> list[FloatingIP]:
     query = """SELECT f.* FROM floatingips f JOIN routers r ON r.id = f.router_id
         WHERE r.project_id = :project AND f.fixed_ip_address IS NOT NULL ORDER BY f.id"""
-    return [
-        FloatingIP(
-            row.id, ip_address(row.floating_ip_address), row.router_id, ip_address(row.fixed_ip_address), row.status
-        )
-        for row in rows(session, query, project=project_id)
-    ]
+    floating_ips = []
+    for row in rows(session, query, project=project_id):
+        address, fixed_address = ip_address(row.floating_ip_address), ip_address(row.fixed_ip_address)
+        floating_ips.append(FloatingIP(row.id, address, row.router_id, row.fixed_port_id, fixed_address, row.status))
+    return floating_ips

@@ -116,6 +116,7 @@ class FloatingIP:
     id: str
     address: Address
     router_id: str
+    port_id: str
     fixed_address: Address
     status: str = "DOWN"
 

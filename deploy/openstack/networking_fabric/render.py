@@ -14,7 +14,8 @@ DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
 def render(project: Project, settings: Settings) -> Objects:
     """Every object but the Domain."""
-    ports = project.connected_ports()
+    # A host whose name is no node name appears only until its binding has failed.
+    ports = [port for port in project.connected_ports() if LABEL.fullmatch(node_name(port.host or "", settings))]
     objects = {Key("Endpoint", port.id): _endpoint(port, settings) for port in ports}
     objects |= policies.render(project.rules, ports)
     objects |= routers.render(project, settings)

@@ -1,6 +1,6 @@
 """Derives the status of Neutron's ports and floating IPs from what Fabric reports."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from . import routers
@@ -22,37 +22,46 @@ class Update:
 
 def updates(project: Project, outcome: Outcome, stored: Contents) -> list[Update]:
     """The statuses to change. ACTIVE comes first, because instances wait for it."""
-    found = []
-    for resource, keys in _dependencies(project):
-        status = _status(keys, outcome, stored)
-        if status == ACTIVE and isinstance(resource, Port) and not resource.is_bound:
-            continue
-        if status and status != resource.status:
-            found.append(Update(resource, status))
-    return sorted(found, key=lambda update: update.status != ACTIVE)
+    found = _statuses(project, lambda *keys: _status(keys, outcome, stored))
+    changed = [Update(resource, status) for resource, status in found if status and status != resource.status]
+    return sorted(changed, key=lambda update: update.status != ACTIVE)
 
 
-def _dependencies(project: Project) -> Iterator[tuple[Resource, list[Key]]]:
-    """Each resource with the objects that must forward for it to be ACTIVE. Without any, it is DOWN."""
+def _statuses(project: Project, status_of: Callable[..., str | None]) -> Iterator[tuple[Resource, str | None]]:
     for port in project.ports:
-        yield port, [Key("Endpoint", port.id)]
+        status = status_of(Key("Endpoint", port.id))
+        yield port, None if status == ACTIVE and not port.is_bound else status
     for router in project.routers.values():
         connected = routers.connected_interfaces(router, project)
         for interface in project.interfaces_of(router):
-            keys = [Key("Router", router.id), Key("Network", interface.network_id)]
-            yield interface, keys if interface in connected else []
+            status = status_of(Key("Router", router.id), Key("Network", interface.network_id))
+            yield interface, status if interface in connected else DOWN
         if router.gateway:
-            yield router.gateway, [Key("Gateway", router.id)]
+            yield router.gateway, status_of(Key("Gateway", router.id))
+    ports = {port.id: port for port in project.ports}
+    with_pairs = [port for port in project.ports if port.pairs]
     for floating in project.floating_ips:
-        yield floating, [Key("FloatingIP", floating.id), Key("Gateway", floating.router_id)]
+        status = status_of(Key("FloatingIP", floating.id), Key("Gateway", floating.router_id))
+        if status == ACTIVE:
+            holders = _holders(floating, ports.get(floating.port_id), with_pairs)
+            statuses = {status_of(Key("Endpoint", port.id)) for port in holders}
+            status = next((it for it in (ACTIVE, None) if it in statuses), DOWN)
+        yield floating, status
 
 
-def _status(keys: list[Key], outcome: Outcome, stored: Contents) -> str | None:
-    """None until the watch stream has caught up with the apply."""
-    # A router or network whose change was refused keeps working as it was.
-    if keys and keys[0] in outcome.refused and (keys[0] not in outcome.versions or keys[0].kind == "Gateway"):
+def _holders(floating: FloatingIP, port: Port | None, with_pairs: list[Port]) -> list[Port]:
+    """The floating IP's port if it is bound. Otherwise the address is a virtual one, of the ports that list it."""
+    if not port or port.host:
+        return [port] if port else []
+    neighbours = [other for other in with_pairs if other.network_id == port.network_id]
+    return [other for other in neighbours if any(floating.fixed_address in pair.prefix for pair in other.pairs)]
+
+
+def _status(keys: tuple[Key, ...], outcome: Outcome, stored: Contents) -> str | None:
+    """The status of a resource that needs all these objects. None until the watch has caught up with the apply."""
+    if any(key in outcome.refused for key in keys):
         return ERROR
-    if not keys or any(key not in outcome.versions for key in keys):
+    if any(key not in outcome.versions for key in keys):
         return DOWN
     if any(key not in stored or stored[key].version != outcome.versions[key] for key in keys):
         return None

@@ -57,6 +57,6 @@ def project() -> Project:
         ports=[instance],
         routers={"core": Router("core", gateway=gateway, routes=[route("10.7.0.0/16", "10.0.0.11")])},
         interfaces=[RouterPort("inner", "core", "lan", addresses=[ip_address("10.0.0.1"), ip_address("fd00::1")])],
-        floating_ips=[FloatingIP("float", ip_address("203.0.113.20"), "core", ip_address("10.0.0.11"))],
+        floating_ips=[FloatingIP("float", ip_address("203.0.113.20"), "core", PORT_ID, ip_address("10.0.0.11"))],
         rules={"web": [Rule("ingress", 4, 6, 80, 80), Rule("egress", 6)]},
     )

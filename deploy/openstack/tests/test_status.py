@@ -1,9 +1,11 @@
 import unittest
+from ipaddress import ip_network
 from typing import Any
 
 from networking_fabric import status
 from networking_fabric.apply import Outcome
 from networking_fabric.mirror import Stored
+from networking_fabric.model import AddressPair
 from networking_fabric.names import Key
 from networking_fabric.render import render
 
@@ -26,6 +28,16 @@ class Status(unittest.TestCase):
         self.assertEqual(self.updates(), dict.fromkeys([PORT_ID, "inner", "outer", "float"], "ACTIVE"))
         self.stored[GATEWAY] = Stored("v2", is_forwarding=False)
         self.assertEqual(set(self.updates()), {PORT_ID, "inner"})
+
+    def test_floating_ip_needs_a_port_that_holds_its_address(self) -> None:
+        self.project.ports[0].host = None
+        del self.outcome.versions[ENDPOINT]
+        holder, key = example.port("holder", "10.0.0.12"), Key("Endpoint", "holder")
+        self.project.ports.append(holder)
+        self.outcome.versions[key], self.stored[key] = "v2", Stored("v2")
+        self.assertNotIn("float", self.updates())
+        holder.pairs = [AddressPair(holder.mac, ip_network("10.0.0.11"))]
+        self.assertEqual(self.updates()["float"], "ACTIVE")
 
     def test_older_version_changes_nothing(self) -> None:
         for self.project.ports[0].status, is_forwarding in (("DOWN", True), ("ACTIVE", False)):
