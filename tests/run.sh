@@ -17,7 +17,7 @@ source "$repo/tests/run/report.sh"
 # shellcheck source=tests/run/background.sh
 source "$repo/tests/run/background.sh"
 
-readonly -a EARLY_LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool)
+readonly -a EARLY_LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver)
 target=${CARGO_TARGET_DIR:-$repo/target}
 # The cargo flag that builds each Rust test suite, by stage.
 declare -A suites=()
@@ -51,6 +51,7 @@ select_stages() {
     ((${#suites[@]})) || die "cargo lists no test suite"
     # The soak test has deadlines, so it follows the stages that run in the background.
     all+=(kernels ansible scenarios demo guide console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    [[ -z ${FABRIC_LONG:-} ]] || all+=(openstack/{demo,driver,tempest,ansible})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -67,7 +68,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests|openstack/.*)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -102,9 +103,15 @@ run_libvirt() { privileged tests/libvirt/run.sh; }
 run_runtimes() { privileged tests/runtimes/run.sh; }
 run_nics() { privileged tests/nics/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
+run_openstack_demo() { privileged openstack_demo; }
+run_openstack_driver() { privileged tests/openstack/run.sh; }
+run_openstack_tempest() { privileged tests/openstack/tempest.sh; }
+run_openstack_ansible() { privileged tests/ansible/neutron.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 
 soak() { PYTHONPATH=tests python3 -B -m soak; }
+
+openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
 
 demo() {
     local id="t$$-demo" status=0
@@ -166,7 +173,7 @@ run_stages() {
         elif runs_in_background "$name"; then
             stage "$name" await_background "$name"
         else
-            stage "$name" "run_${name//-/_}"
+            stage "$name" "run_${name//[-\/]/_}"
         fi
         [[ -n $built ]] || ((failed == 0)) || return 0
     done

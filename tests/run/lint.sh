@@ -61,6 +61,11 @@ run_ansible_lint() {
     tests/ansible/lint.sh
 }
 
+# mypy, and the unit tests that need no Neutron.
+run_neutron_driver() {
+    deploy/openstack/check.sh
+}
+
 # Also checks the console's types, and that its vendored files equal those of the pinned packages.
 run_eslint() (
     cd fabric-node/console || return
