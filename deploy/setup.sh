@@ -173,11 +173,15 @@ install_netavark() {
 # It is only unpacked: installed, it would reconfigure this machine at the next boot.
 unpack_cloud_init() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/cloud-init
-    [[ ! -x $prefix/usr/bin/cloud-init ]] || return 0
+    [[ ! -e $prefix/ready ]] || return 0
     say "unpacking Debian's cloud-init in $prefix"
+    rm -rf "$prefix"
     mkdir -p "$prefix"
     (cd "$prefix" && quietly "$log" retry 3 apt download cloud-init) || die "cloud-init cannot be downloaded"
     dpkg-deb -x "$prefix"/cloud-init_*.deb "$prefix"
+    # Some of its requests ignore the configured URL, and tests must not reach a real metadata service.
+    find "$prefix" -name '*.py' -exec sed -i 's/169\.254\.169\.254/198.51.100.254/g' {} +
+    touch "$prefix/ready"
 }
 
 install_console_tools() {

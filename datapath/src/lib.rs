@@ -58,10 +58,10 @@ pub use self::underlay::interfaces::UnderlayMtu;
 pub use config::Config;
 pub use datapath_common::nat::TIME_WAIT_LENGTH;
 pub use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_REJECT,
-    KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_METADATA, KIND_NEW_MAC,
+    KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
 };
-pub use datapath_common::{CONNECTIONS_MAX, Reason};
+pub use datapath_common::{CONNECTIONS_MAX, Reason, ZONE_SHIFT};
 pub use error::Error;
 pub use lower::Interface;
 pub use lower::rule_index::RuleIndex;

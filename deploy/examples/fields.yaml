@@ -36,7 +36,7 @@ spec:
   # Up to 256 characters. Needs cluster version 3.
   #description: Web servers
 
-  # 1 to 8. Subnets must not overlap within a domain; other domains may reuse them.
+  # 1 to 8. They may overlap those of networks behind another router, or behind none, from cluster version 7 on.
   subnets: [10.0.0.0/24, "fd00::/64"]
 
   # Where the router, DHCP and DNS answer, at most one per subnet. Default: each subnet's first address.
@@ -46,6 +46,15 @@ spec:
   # Up to 64 ranges or prefixes for automatic addresses. A subnet without one uses all its addresses.
   # Needs cluster version 7.
   #allocationRanges: [10.0.0.128-10.0.0.199]
+
+  # With false, endpoints get only their static addresses, and `subnets` may be []. Needs cluster version 7.
+  #allocateAddresses: true
+
+  # Those of `subnets` that have no router address, and that no Router joins. Needs cluster version 7.
+  #unroutedSubnets: []
+
+  # Serves cloud images; see deploy/guide/metadata.md. `address` and `proxy` are optional. Needs cluster version 7.
+  #metadata: { enabled: true, address: 198.51.100.254, proxy: "http://192.0.2.10:8775" }
 
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
@@ -57,8 +66,8 @@ spec:
   #unknownUnicast: drop
 
   # The rest needs cluster version 4; see deploy/guide/workloads.md.
-  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys are optional. `defaultRoute: false`, for a
-  # guest's second network, needs cluster version 7.
+  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys are optional. The further keys `defaultRoute`,
+  # `routes`, `subnets` and `slaac` need cluster version 7.
   #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
 
   # A resolver at each subnet's router address. Off without it. Up to 4 forwarders and 256 records.
@@ -87,6 +96,9 @@ spec:
 
   # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md. Needs cluster version 7.
   #binding: { node: host-1, interface: tap0, standbyNode: host-2 }
+
+  # For the network's metadata service. Each key is optional. Needs cluster version 7.
+  #metadata: { sshKeys: ["ssh-ed25519 AAAAC3Nza ann@laptop"], userData: "#cloud-config\n", proxyHeaders: { X-Instance-ID: i-1 } }
 
   # Up to 32, for selectors.
   #labels: { app: web }
@@ -200,6 +212,8 @@ spec:
   snatAddresses: [203.0.113.10]
   # For floating IPs and external load balancers.
   addressPool: [203.0.113.16/28]
+  # Up to 512 single addresses that extend the pool. Needs cluster version 7.
+  #poolAddresses: [203.0.113.77]
   #portBlockSize: 128
   # By default an endpoint may take as many blocks as it leaves free.
   #maxPortBlocks: 32
@@ -235,6 +249,8 @@ spec:
   #description: The shop
   # Up to 8 free addresses of a subnet or of a gateway's pool.
   addresses: [10.0.0.200, 203.0.113.18]
+  # The network of the internal addresses, if subnets overlap there. Needs cluster version 7.
+  #network: front
   ports:
     - { protocol: tcp, port: 80, targetPort: 8080 }
   backends:

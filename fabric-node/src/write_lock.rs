@@ -159,6 +159,7 @@ mod tests {
     #[tokio::test]
     async fn only_independent_applies_share_the_lock() {
         let mut catalogue = Catalogue::default();
+        catalogue.disjoint_subnets = true;
         let red = objects("{kind: Domain, name: red}").remove(0);
         catalogue.insert(red, Stamp::default());
         let lock = WriteLock::default();

@@ -116,7 +116,11 @@ fn show(forwarding: &Forwarding) -> Mapping {
         let flood = if s.flood { ", floods" } else { "" };
         let segment = format!("vni {}, mtu {}{}{flood}", s.vni, s.mtu, router.unwrap_or_default());
         let members = list(s.members.iter().map(|host| host_name(*host)));
-        let parts = [("segment", text(segment)), ("members", members)];
+        let zone = (s.conntrack_zone != 0).then(|| format!(", conntrack zone {}", s.conntrack_zone));
+        let parts = [
+            ("segment", text(segment + &zone.unwrap_or_default())),
+            ("members", members),
+        ];
         (name.to_string(), map_without_empty(parts))
     });
     let ports = ports.iter().map(|(name, port)| {

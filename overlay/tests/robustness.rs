@@ -87,6 +87,7 @@ fn model() -> (Model, Ingress, NodeId) {
         networks: BTreeMap::from([(
             "lan".parse().unwrap(),
             Segment {
+                conntrack_zone: 0,
                 vni,
                 mtu: 1430,
                 router: None,

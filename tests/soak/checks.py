@@ -42,6 +42,7 @@ TITLES = {
     "dns": "DNS queries are answered",
     "tftp": "TFTP downloads succeed",
     "dhcp": "DHCP renewals are answered",
+    "metadata": "guests read their own metadata",
     "reject": "rejected connections are refused",
     "open": "long connections open at the first attempt",
     "survive": "long connections survive",

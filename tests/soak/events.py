@@ -126,6 +126,7 @@ class Events:
         for _ in range(3):
             tenant.policy_revision += 1
             await tenant.apply()
+            await self.load.expect_user_data(tenant.client, tenant.user_data(tenant.client))
 
     async def drain_gateway(self):
         for command, active in ("drain", outside.GATEWAY_NODES[1]), ("undrain", PREFERRED_NODE):

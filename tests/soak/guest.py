@@ -10,6 +10,7 @@ At the cutover, one port leaves the bridge and the other joins it. As under QEMU
 import itertools
 import socket
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from . import lab
@@ -37,10 +38,17 @@ class Guest(Machine):
     number: int
     mtu: int
     tap: str = field(default_factory=lambda: f"vm{next(serials)}")
+    # Set if a binding attaches the guest: applies its tenant's manifest.
+    apply_binding: Callable[[], Awaitable[None]] | None = None
+    standby_host: str | None = None
 
     @property
     def mac(self):
         return f"02:00:00:00:{self.subnet:02x}:{self.number:02x}"
+
+    def binding(self):
+        binding = dict(node=self.host, interface=self.tap, standbyNode=self.standby_host)
+        return dict(binding=binding) if self.apply_binding else {}
 
     async def boot(self):
         # The holders of a floating IP must not collide with each other's TIME-WAIT sockets at a server.
@@ -53,7 +61,10 @@ class Guest(Machine):
         )
         await self.add_tap(self.host)
         await lab.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
-        await self.endpoint_command(self.host, "attach")
+        if self.apply_binding:
+            await lab.eventually(f"{self.name} is attached", lambda: self.is_seen_by(self.host))
+        else:
+            await self.endpoint_command(self.host, "attach")
         link = f"link set eth0 address {self.mac} mtu {self.mtu}"
         routers = inner(self.subnet, 1)
         # Health checks come from the router's address, and their ACKs are late whenever the daemon waits for a CPU.
@@ -82,18 +93,22 @@ class Guest(Machine):
         """Returns the times of the cutover and of the moment when all hosts know of it."""
         source = self.host
         await self.add_tap(destination)
-        await self.endpoint_command(destination, "attach --standby")
+        if self.apply_binding:
+            self.standby_host = destination
+            await self.apply_binding()
+        else:
+            await self.endpoint_command(destination, "attach --standby")
         cutover = time.monotonic()
         unplug, plug = f"link set {self.tap}-{source} nomaster", f"link set {self.tap}-{destination} master {self.tap}"
         await lab.ip(HYPERVISOR, unplug, plug)
         self.announce()
-        self.host = destination
+        self.host, self.standby_host = destination, None
         for host in lab.HOSTS:
             await lab.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
         await lab.concurrently(lab.fabricctl(host, "status --wait") for host in lab.HOSTS)
         known = time.monotonic()
         await self.delete_tap(source)
-        await self.endpoint_command(source, "detach")
+        await (self.apply_binding() if self.apply_binding else self.endpoint_command(source, "detach"))
         return cutover, known
 
     def announce(self):

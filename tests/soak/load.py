@@ -7,7 +7,7 @@ import time
 
 from . import lab
 from .machine import PAGE_BYTES
-from .tenant import REJECTED_PORT, Path
+from .tenant import METADATA_ADDRESS, REJECTED_PORT, Path
 
 TOTAL_RATES = {"http": 500, "dns": 1000}
 # At the full rates, a debug build's daemons saturate two cores and fall seconds behind.
@@ -101,6 +101,12 @@ class Load:
             options = ["-q", "-s", "--noproxy", "*", "-m", HTTP_TIMEOUT, "-w", r"%{exitcode}\n"]
             async for code in output(path, "curl", *options, url):
                 self.recorder.record("reject", path, None if code == "7" else f"curl {code}")
+
+    async def expect_user_data(self, client, expected):
+        path = Path(client.domain, "metadata", client, METADATA_ADDRESS)
+        url = f"http://{path.address}/latest/user-data#[1-5]"
+        async for line in output(path, "curl", "-q", "-s", "--noproxy", "*", "-m", HTTP_TIMEOUT, "-w", r"\n", url):
+            self.recorder.record("metadata", path, None if line == expected else f"got '{line}'")
 
     async def curl(self, kind, path, *arguments, niceness=0):
         """Records each transfer, and returns their number."""

@@ -14,6 +14,7 @@ NETWORKS = {FRONT: "front", BACK: "back"}
 PREFERRED_NODE, *OTHER_HOSTS = lab.HOSTS
 # Every tenant's protected policy rejects connections to this port.
 REJECTED_PORT = 81
+METADATA_ADDRESS = "198.51.100.254"
 # This host is never restarted, so a memory leak shows in its daemon.
 API_HOST = "fab4"
 # The fields of a Domain that choose its tunnels.
@@ -73,14 +74,23 @@ class Tenant:
         await lab.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
 
     def objects(self):
+        if self.index % 2:
+            # An older network with the same subnet puts this tenant's traffic into a conntrack zone of its own.
+            yield "Network", "annex", dict(subnets=[f"{inner(FRONT, 0)[0]}/24"])
         for subnet, name in NETWORKS.items():
             ipv4, ipv6 = inner(subnet, 0)
-            yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], dhcp=dict(enabled=True))
+            services = dict(dhcp=True, metadata=dict(address=METADATA_ADDRESS))
+            yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], **services)
         yield "Router", "core", dict(networks=list(NETWORKS.values()))
         yield "Gateway", "out", self.gateway()
         for guest in self.guests:
             spec = dict(network=NETWORKS[guest.subnet], mac=guest.mac, addresses=guest.addresses)
-            yield "Endpoint", guest.endpoint, spec | dict(labels=dict(role=guest.role))
+            metadata = dict(userData=self.user_data(guest))
+            yield (
+                "Endpoint",
+                guest.endpoint,
+                spec | guest.binding() | dict(labels=dict(role=guest.role), metadata=metadata),
+            )
         anywhere = dict(cidrs=outside.PREFIXES)
         egress = self.rules("to", [anywhere, dict(selector={})])
         ingress = self.rules("from", [anywhere, dict(selector=selector("client"))])
@@ -91,6 +101,9 @@ class Tenant:
         rejected = dict(action="reject", protocol="tcp", ports=[REJECTED_PORT])
         yield "SecurityPolicy", "guard", dict(appliesTo={}, protected=True, egress=[rejected])
         yield "SecurityPolicy", "servers", dict(appliesTo=servers, ingress=ingress)
+
+    def user_data(self, guest):
+        return f"{guest.name} {self.policy_revision}"
 
     def gateway(self):
         return dict(router="core", mode="host")
@@ -121,7 +134,7 @@ class NatTenant(Tenant):
     def __init__(self, name, index, tunnels, bulk):
         super().__init__(name, index, tunnels)
         hosts = OTHER_HOSTS[index:] + OTHER_HOSTS[:index]
-        self.client.host = hosts[0]
+        self.client.host, self.client.apply_binding = hosts[0], self.apply
         for host in PREFERRED_NODE, *hosts[:2]:
             self.add_guest("web", host)
         self.add_guest("spare", hosts[2])

@@ -7,7 +7,7 @@ use crate::entropy::Entropy;
 use crate::{Address, ConnectionKey, StationKey};
 
 layouts! {
-    /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain 0 for replies to a
+    /// Value of `TRANSLATIONS` and `NAT_HALF_OPEN`. The key is the tuple as it arrives, with domain and zone 0 for replies to a
     /// host's own address. An entry is valid while its connection lives and the opposite entry points back to it.
     Translation {
         /// The key of the opposite direction's entry. Swapping its source and destination gives the translated tuple.
@@ -81,7 +81,7 @@ layouts! {
     NatKey {
         /// Domain.
         domain: u32,
-        /// `SERVICES`: protocol << 16 | port. `BACKENDS`: the [`backend_id`]. `FLOATING`: 0. `PORT_OWNERS`: the block's
+        /// `SERVICES`: protocol << 16 | port. `BACKENDS`: the [`backend_id`]. `FLOATING`: the VNI. `PORT_OWNERS`: the block's
         /// first port. `SEARCH_HOSTS`: the position in the search list.
         number: u32,
         /// `SERVICES`: the frontend address. `FLOATING`: the inner address. `PORT_OWNERS`: the SNAT address. Otherwise

@@ -85,6 +85,8 @@ pub const KIND_HEALTH: u32 = KIND_DHCP + 6;
 pub const KIND_HELD: u32 = KIND_DHCP + 7;
 /// `PuntHeader::kind`: a [`Rejection`] and the first [`REJECT_BYTES`] of a frame that a rule has rejected.
 pub const KIND_REJECT: u32 = KIND_DHCP + 8;
+/// `PuntHeader::kind`: a segment to the metadata service.
+pub const KIND_METADATA: u32 = KIND_DHCP + 9;
 /// See [`KIND_REJECT`].
 pub const REJECT_BYTES: usize = 256;
 /// The lowest source port of health checks.

@@ -194,6 +194,7 @@ mod tests {
             gateway6: [0; 16],
             flood: 0,
             flood_targets: 0,
+            zone: 0,
         };
         tables.segments.insert(vni, segment);
         let port = Port {

@@ -92,6 +92,7 @@ fn segment(domain: u32) -> Segment {
         gateway6: [0; 16],
         flood: 0,
         flood_targets: 0,
+        zone: 0,
     }
 }
 

@@ -12,6 +12,7 @@ use overlay::name::{DomainName, EndpointName};
 use tracing::{debug, info, warn};
 
 use super::datapath::Datapath;
+use super::zones::{self, Phase, ZoneChange};
 use crate::bpf::attach::Hook;
 use crate::bpf::maps::{LOCAL_IDS_MAX, Maps};
 use crate::diff::diff;
@@ -79,7 +80,10 @@ impl Datapath {
         let fits = growth.restrict(&self.state.maps.capacities(), || mine.sizes(), &mut operations);
         self.local_stations.remove(&wanted.domain);
         let steps_fit = self.steps.apply(&mut self.state, wanted, &numbers, &interfaces)?;
+        let zone_changes = zones::changes(numbers.domain, &mine, wanted);
+        self.move_connections(&zone_changes, Phase::BeforeSwitch);
         let done = self.state.apply(&operations).and(fits).and(steps_fit);
+        self.move_connections(&zone_changes, Phase::AfterSwitch);
         self.release_interfaces(wanted, &operations).await?;
         self.links = self.netlink.links().await?;
         self.device_setup().reconcile(false).await?;
@@ -102,6 +106,13 @@ impl Datapath {
             operations: operations.len() + edge?,
             ports,
         })
+    }
+
+    /// A failure costs some connections their state, and must not block the change.
+    fn move_connections(&self, changes: &[ZoneChange], phase: Phase) {
+        if let Err(error) = changes.iter().try_for_each(|it| it.apply(&self.state.maps, phase)) {
+            warn!(%error, "cannot move connections to another conntrack zone");
+        }
     }
 
     /// If the installed state is unknown, reads it back from the maps and invalidates the flow cache.

@@ -93,7 +93,7 @@ impl Datapath {
         })?;
         let own = all.iter().filter(|(key, entry)| {
             entry.flags & TRANSLATION_REPLY == 0
-                && (entry.opposite.domain != 0 || key.protocol == TCP)
+                && (entry.opposite.domain != 0 || key.ip_protocol() == TCP)
                 && all.get(&entry.opposite).is_some_and(|it| it.opposite == **key)
         });
         Ok(own
@@ -323,7 +323,7 @@ fn is_permanent(connection: &Connection) -> bool {
     State::from_number(connection.state).is_some_and(State::permanent)
 }
 
-fn covers(prefixes: &[IpNet], address: [u8; 16]) -> bool {
+pub(super) fn covers(prefixes: &[IpNet], address: [u8; 16]) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&ip(address)))
 }
 

@@ -17,3 +17,4 @@ pub(crate) mod refresh;
 mod rule_set;
 pub(crate) mod status;
 pub(crate) mod upgrade;
+mod zones;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use datapath_common::gateway::{self as map, External};
 use datapath_common::nat::{BlockKey, NatKey, PortBlock, Service, backend_id};
-use datapath_common::{Address, HERE, StationKey};
+use datapath_common::{Address, HERE, StationKey, ZONE_SHIFT};
 use ipnet::IpNet;
 use membership::id::NodeId;
 use overlay::forwarding::edge::{Edge, EdgeEndpoint, Gateway};
@@ -32,6 +32,8 @@ pub(crate) struct LocalEdge {
     peers: BTreeMap<NodeId, u32>,
     /// VNI and router MAC.
     pub(crate) segments: BTreeMap<NetworkName, (u32, [u8; 6])>,
+    /// The conntrack zones other than 0.
+    zones: BTreeMap<NetworkName, u32>,
     /// The routers that have static routes to next hops.
     routers: Vec<Router>,
 }
@@ -45,7 +47,9 @@ impl LocalEdge {
             ))
         });
         let has_next_hops = |router: &&Router| router.routes.values().any(|it| matches!(it, Route::Via(_)));
+        let zoned = wanted.networks.iter().filter(|(_, it)| it.conntrack_zone != 0);
         Self {
+            zones: zoned.map(|(name, it)| (name.clone(), it.conntrack_zone)).collect(),
             routers: wanted.routers.values().filter(has_next_hops).cloned().collect(),
             edge: wanted.edge.clone(),
             ids: numbers.clone(),
@@ -71,6 +75,11 @@ impl LocalEdge {
         self.search_hosts(&mut tables);
         let pools = self.services(&mut tables);
         (tables, pools)
+    }
+
+    /// A network's conntrack zone, as in `Segment::zone`.
+    pub(crate) fn zone(&self, network: &NetworkName) -> u32 {
+        self.zones.get(network).map_or(0, |zone| zone << ZONE_SHIFT)
     }
 
     /// Whether a local endpoint is behind a gateway in mode `host`.
@@ -189,14 +198,11 @@ impl LocalEdge {
             member
                 .floating
                 .iter()
-                .map(|(inner, floating)| (self.key(0, address(*inner)), address(*floating))),
+                .map(|(inner, floating)| (self.key(member.station.0.get(), address(*inner)), address(*floating))),
         );
         // Register every address of the endpoint as a possible backend, because a gateway node may learn of a new
         // backend or floating IP before this host does.
-        let choosable = member
-            .addresses
-            .iter()
-            .filter(|_| !gateway.spec.address_pool.is_empty());
+        let choosable = member.addresses.iter().filter(|_| gateway.spec.pool().next().is_some());
         for backend in choosable.copied().map(address) {
             let words = std::array::from_fn(|index| u32::from_ne_bytes(backend.as_chunks().0[index]));
             tables.backends.insert(self.key(backend_id(words), [0; 16]), backend);

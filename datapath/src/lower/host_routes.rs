@@ -8,7 +8,7 @@ use datapath_common::gateway::{self as map, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NOD
 use datapath_common::nat::{HOST_DOMAIN, HostShare};
 use ipnet::IpNet;
 
-use super::{flag, is_link_local, routes};
+use super::{flag, routes};
 use crate::sys::host_routes::HostRoute;
 use crate::sys::links::fnv1a;
 use crate::sys::netlink::{InterfaceAddress, Link};
@@ -144,6 +144,13 @@ pub(crate) fn shares(
             )
         })
         .collect()
+}
+
+fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    }
 }
 
 #[cfg(test)]

@@ -110,11 +110,9 @@ fn lower_segment(
 ) -> map::Segment {
     let name = segment.router.as_ref();
     let router = name.and_then(|name| Some((wanted.routers.get(name)?, *routers.get(name)?)));
-    let addresses = router.and_then(|(router, _)| router.addresses.get(network));
     let gateway = |is_family: fn(&IpAddr) -> bool| {
-        let mut addresses = addresses.into_iter().flat_map(|addresses| addresses.keys());
-        let gateway = addresses.find(|ip| is_family(ip) && !is_link_local(**ip));
-        gateway.map_or([0; 16], |ip| address(*ip))
+        let mut addresses = router.into_iter().flat_map(|(it, _)| it.subnet_addresses(network));
+        addresses.find(is_family).map_or([0; 16], address)
     };
     let encapsulation = match wanted.encapsulation {
         Encapsulation::Vxlan => 0,
@@ -129,6 +127,7 @@ fn lower_segment(
             | flag(segment.flood, map::SEGMENT_FLOOD)
             | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)
             | flag(segment.services.dns.is_some(), map::SEGMENT_DNS)
+            | flag(segment.services.metadata.is_some(), map::SEGMENT_METADATA)
             | segment
                 .services
                 .multicast_rate
@@ -141,6 +140,7 @@ fn lower_segment(
         gateway6: gateway(IpAddr::is_ipv6),
         flood: 0,
         flood_targets: 0,
+        zone: segment.conntrack_zone << map::ZONE_SHIFT,
     }
 }
 
@@ -179,11 +179,4 @@ fn port_flags(interface: Interface) -> u32 {
 
 pub(crate) fn flag<T: Default>(set: bool, flag: T) -> T {
     if set { flag } else { T::default() }
-}
-
-fn is_link_local(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    }
 }

@@ -51,6 +51,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         router: None,
         flood: false,
         members: [].into(),
+        conntrack_zone: 0,
         services: Default::default(),
     };
     let port = Port {
@@ -109,6 +110,7 @@ pub(crate) fn routed(domain: &str) -> Forwarding {
         router: Some(label("gw")),
         flood: false,
         members: [].into(),
+        conntrack_zone: 0,
         services: Default::default(),
     };
     wanted.networks.insert(label("far"), far);
@@ -274,6 +276,7 @@ pub(crate) const SEGMENT: map::Segment = map::Segment {
     gateway6: [0; 16],
     flood: 0,
     flood_targets: 0,
+    zone: 0,
 };
 
 /// The sample segment with the given flood list.

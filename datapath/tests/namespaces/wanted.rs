@@ -78,6 +78,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 router: None,
                 flood: false,
                 members: [].into(),
+                conntrack_zone: 0,
                 services: Default::default(),
             },
         )]

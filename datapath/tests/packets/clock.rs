@@ -21,7 +21,7 @@ const CONTEXT_PRIORITY: usize = 32;
 // The layouts that `clock.c` assumes.
 const _: () = assert!(size_of::<ConnectionKey>() == 44 && size_of::<FlowKey>() == 44 && size_of::<LimitKey>() == 8);
 const _: () = assert!(offset_of!(Connection, seen) == 0 && size_of::<Connection>() == 12);
-const _: () = assert!(offset_of!(Flow, told) == 88 && size_of::<Flow>() == 168);
+const _: () = assert!(offset_of!(Flow, told) == 88 && size_of::<Flow>() == 176);
 const _: () = assert!(offset_of!(Bucket, filled) == 8 && size_of::<Bucket>() == 16);
 
 /// Ages the entries in a harness's maps.

@@ -279,6 +279,7 @@ pub(crate) fn segment(domain: u32) -> Segment {
         gateway6: [0; 16],
         flood: 0,
         flood_targets: 0,
+        zone: 0,
     }
 }
 

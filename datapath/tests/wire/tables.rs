@@ -86,6 +86,7 @@ impl Host {
             gateway6: [0; 16],
             flood: 0,
             flood_targets: 0,
+            zone: 0,
         };
         self.write_segment(network, segment);
     }
@@ -148,6 +149,7 @@ impl Host {
                 gateway6: gateway.v6(),
                 flood: 0,
                 flood_targets: 0,
+                zone: 0,
             };
             self.write_segment(network, segment);
             let key = StationKey {

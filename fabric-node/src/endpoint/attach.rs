@@ -18,7 +18,7 @@ use super::moves::{self, Next};
 use super::{binding, bound, conntrack, placement, standby};
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::{Attach, Attached};
-use crate::display::{domain_not_found, object_not_found};
+use crate::display::object_not_found;
 use crate::reconcile::applied::{AppliedState, Target};
 use crate::reconcile::withdraw::LocalFacts;
 use crate::rpc;
@@ -65,7 +65,7 @@ pub(super) async fn bind(
     cause: Cause,
 ) -> Result<Attached, ApiError> {
     let _guard = local.writes.lock_endpoint(domain, name).await;
-    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
+    let view = placement::view(local, domain, name, &binding)?;
     placement::check(local, &view, name, &binding)?;
     if cause != Cause::Cutover {
         check_move(local, &view, name, &binding).await?;
@@ -82,7 +82,7 @@ pub(super) async fn bind(
         local.context.reconcile.with_datapath(expect).await?;
     }
     let migrates = conntrack::transfer(local, &view, name, cause).await;
-    let published = publish(local, domain, name, binding, cause, migrates).await?;
+    let published = publish(local, domain, name, binding.clone(), cause, migrates).await?;
     let asked = Instant::now();
     let port = match wait_for_port(local, domain, name, asked + LOCAL_TIMEOUT).await {
         Ok(port) => port,
@@ -93,7 +93,7 @@ pub(super) async fn bind(
     };
     let mut warnings: Vec<String> = published.move_notice.into_iter().collect();
     warnings.extend(wait_for_other_hosts(local, domain, &published.marks, asked + REMOTE_TIMEOUT).await);
-    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
+    let view = placement::view(local, domain, name, &binding)?;
     Ok(Attached {
         warnings,
         ..describe_port(local, &view, name, port)?
@@ -223,7 +223,7 @@ async fn publish(
     migrates: bool,
 ) -> Result<Published, ApiError> {
     let _guard = local.writes.lock().await;
-    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
+    let view = placement::view(local, domain, name, &binding)?;
     let seen = placement::check(local, &view, name, &binding)?;
     let mut writes = claim_addresses(local, &view, name, PreviousAddresses::default()).await?;
     let here = local.membership.id();

@@ -229,7 +229,7 @@ fn needed_action(
         !standby && nodes.any(|(id, it)| it == *destination && has(id, Attachment::key(name)))
     });
     let is_in_place = has(here, Attachment::key(name)) || standby && has(here, Standby::key(name));
-    let is_done = has_migrated || is_in_place && own == Some(Bound::default());
+    let is_done = has_migrated || is_in_place && own.is_some_and(|it| it.is_ready);
     (!is_done).then_some(Action::Attach {
         interface,
         ifindex,
@@ -258,7 +258,11 @@ async fn execute(local: &LocalEndpoints, id: &EndpointId, action: &Action) -> bo
 
 async fn attach(local: &LocalEndpoints, id: &EndpointId, interface: &str, standby: bool) -> Result<(), ApiError> {
     // The fact comes first, so that no crash leaves an attachment without it.
-    publish(local, id, |current| Some(current.unwrap_or_default())).await?;
+    publish(local, id, |current| {
+        let error = current.and_then(|it| it.error);
+        Some(Bound { is_ready: false, error })
+    })
+    .await?;
     let ((domain, name), interface) = (id, interface.to_owned());
     let result = async {
         super::binding::check_interface(&interface)?;
@@ -270,7 +274,13 @@ async fn attach(local: &LocalEndpoints, id: &EndpointId, interface: &str, standb
     };
     let result = result.await.map(drop);
     let error = result.as_ref().err().map(|it| it.message.clone());
-    publish(local, id, |_| Some(Bound { error })).await?;
+    publish(local, id, |_| {
+        Some(Bound {
+            is_ready: error.is_none(),
+            error,
+        })
+    })
+    .await?;
     result
 }
 

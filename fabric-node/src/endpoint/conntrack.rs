@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use datapath::ZONE_SHIFT;
 use futures::future::join_all;
 use ipnet::IpNet;
 use membership::id::{Label, NodeId, Scope};
 use membership::service::Liveness;
+use overlay::compile;
 use overlay::fact::Attachment;
 use overlay::forwarding::TrackedConnection;
 use overlay::view::{EndpointView, View};
@@ -55,7 +57,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
     let translator =
         source.filter(|_| from_source.is_some() && !(view.edge.gateways.is_empty() && view.edge.balancers.is_empty()));
     let chained = source.filter(|_| from_source.is_some() && !view.chains.is_empty());
-    let connections = match from_source {
+    let mut connections = match from_source {
         Some(connections) => connections,
         None => {
             let peers = local
@@ -71,6 +73,11 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
                 .collect()
         }
     };
+    // An endpoint in an overlapping subnet may have the same addresses.
+    let zone = compile::networks(view)
+        .get(&seen.spec.network)
+        .map_or(0, |it| it.conntrack_zone);
+    connections.retain(|it| it.tuple.2 >> ZONE_SHIFT == zone);
     if !connections.is_empty() {
         let (count, endpoint) = (connections.len(), (domain.clone(), name.clone()));
         let import = local.context.reconcile.with_datapath(move |datapath| {
@@ -82,7 +89,7 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         }
     }
     if let Some(host) = translator
-        && let Err(error) = translations(local, host, domain, seen).await
+        && let Err(error) = translations(local, host, domain, seen, zone).await
     {
         tracing::warn!(%domain, endpoint = %name, error, "cannot import translations");
     }
@@ -151,13 +158,20 @@ async fn fetch(
 }
 
 /// Imports the endpoint's NAT entries, which only its previous host has.
-async fn translations(local: &LocalEndpoints, host: NodeId, domain: &Label, seen: &EndpointView) -> Result<(), String> {
+async fn translations(
+    local: &LocalEndpoints,
+    host: NodeId,
+    domain: &Label,
+    seen: &EndpointView,
+    zone: u32,
+) -> Result<(), String> {
     let (client, mut after) = (Client::new(&local.context, host, LIVE_CALL_MAX), None);
     for _ in 0..PAGES_MAX {
         let domain = domain.clone();
         let page = client.translations(domain.clone(), prefixes(seen), after).await;
-        let page = page.map_err(|error| error.to_string())?;
+        let mut page = page.map_err(|error| error.to_string())?;
         after = page.get(TRANSLATIONS_PAGE - 1).copied();
+        page.retain(|it| it.original.2 >> ZONE_SHIFT == zone);
         let import = local
             .context
             .reconcile

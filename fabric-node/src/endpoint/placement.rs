@@ -1,16 +1,46 @@
 //! Checks that an endpoint may be bound to an interface or namespace of this host.
 
 use membership::id::{Label, Scope};
-use membership::record::Fact;
-use overlay::fact::{Attachment, Binding, Content as _, FactKind};
+use membership::record::{Fact, Key};
+use overlay::fact::{Attachment, Binding, Content as _, FactKind, Subject};
 use overlay::object::Kind;
 use overlay::view::{EndpointView, View};
 
 use super::binding;
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
-use crate::display::object_not_found;
+use crate::display::{domain_not_found, object_not_found};
 use overlay::view::workload::Standby;
+
+/// The view that attaching an endpoint needs. Unless an address must be allocated, that has no policies, and no other
+/// endpoints but those that name the same interface or namespace. It therefore does not grow with the domain.
+pub(super) fn view(local: &LocalEndpoints, domain: &Label, name: &Label, binding: &Binding) -> Result<View, ApiError> {
+    let rivals = local.membership.read(|replica| {
+        let scope = Scope::Domain(domain.clone());
+        let own = replica.facts_from(&scope, local.membership.id());
+        Vec::from_iter(
+            own.filter(|it| bound_to(it).as_ref() == Some(binding))
+                .map(|it| it.key.name.clone()),
+        )
+    });
+    let is_wanted = |key: &Key| {
+        let subject = FactKind::of(key).map(FactKind::subject);
+        if subject == Some(Subject::Endpoint) || &*key.kind == Kind::Endpoint.as_str() {
+            return &*key.name == name.as_str() || rivals.contains(&key.name);
+        }
+        subject != Some(Subject::Address) && &*key.kind != Kind::SecurityPolicy.as_str()
+    };
+    let part = local.views.read_matching(domain, is_wanted).view;
+    let is_enough = |view: &View| {
+        let network = view
+            .endpoints
+            .get(name)
+            .and_then(|it| view.networks.get(&it.spec.network));
+        network.is_some() && view.subnets_without_address(name).is_empty()
+    };
+    let view = part.filter(is_enough).or_else(|| local.views.read(domain).view);
+    view.ok_or_else(|| domain_not_found(domain))
+}
 
 /// Returns the endpoint if it is allowed on this host, and no other endpoint uses the requested interface or namespace.
 pub(super) fn check<'a>(

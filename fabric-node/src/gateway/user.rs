@@ -117,7 +117,8 @@ impl User {
     pub(super) fn ports_in_use(&self, all: &PortUse, held: &[PortBlock]) -> BTreeSet<SocketAddr> {
         let mut used = BTreeSet::new();
         for ((_, inner), ports) in all.iter().filter(|((domain, _), _)| *domain == self.workload.id.domain) {
-            match self.workload.port.addresses.contains_key(inner) {
+            // An endpoint behind another gateway may have the same inner address, but no port in these blocks.
+            match held.is_empty() && self.workload.port.addresses.contains_key(inner) {
                 true => used.extend(ports),
                 false => used.extend(held.iter().flat_map(|block| ports.range(block.ports()))),
             }

@@ -174,7 +174,8 @@ impl<'a> Reader<'a> {
         let attachment = endpoint.and_then(|seen| seen.attachment.as_ref());
         let mut conditions = self.conditions(&view.domain, kind, name);
         if let Some(binding) = endpoint.and_then(|seen| seen.spec.binding.as_ref()) {
-            self.explain_binding(&view.domain, name, binding, &mut conditions);
+            let host = attachment.map(|(node, _)| *node);
+            self.explain_binding((&view.domain, name), binding, host, &mut conditions);
         }
         let status = ObjectStatus {
             stamp: rfc3339(shown.stamp),
@@ -213,7 +214,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Says what a bound endpoint waits for, and why one of its nodes cannot attach it.
-    fn explain_binding(&self, domain: &Label, name: &Label, binding: &NodeBinding, conditions: &mut Vec<Condition>) {
+    fn explain_binding(
+        &self,
+        (domain, name): (&Label, &Label),
+        binding: &NodeBinding,
+        host: Option<NodeId>,
+        conditions: &mut Vec<Condition>,
+    ) {
         let NodeBinding { node, interface, .. } = binding;
         let not_attached = ConditionReason::NotAttached.name();
         for condition in conditions.iter_mut().filter(|it| it.reason == not_attached) {
@@ -230,7 +237,9 @@ impl<'a> Reader<'a> {
                 .store
                 .membership
                 .read(|it| Bound::read(it, &scope, member.id, name));
-            let error = bound.and_then(|it| it.error);
+            let is_pending = host == Some(member.id) && !bound.as_ref().is_some_and(|it| it.is_ready);
+            let pending = is_pending.then(|| "the port is being set up".to_owned());
+            let error = bound.and_then(|it| it.error).or(pending);
             conditions.extend(error.map(|it| Condition::new(ConditionReason::PortWaiting, format!("on {node}: {it}"))));
         }
     }

@@ -137,7 +137,7 @@ impl Agent {
             Call::FlowsWithSteps(domain, filter) => self.flows(&domain, filter).await.and_then(|(records, more)| {
                 let complete = records
                     .iter()
-                    .map(|it| (it, &it.step, it.rules.iter().any(|rule| rule.rejects)));
+                    .map(|it| (it, &it.step, it.rules.iter().any(|rule| rule.rejects), it.seen.zone));
                 encode((Vec::from_iter(complete), more))
             }),
             Call::Usage(domain) => self.host_usage(&domain).await.and_then(encode),

@@ -1,6 +1,6 @@
 //! Writes this host's connections and drops as JSON lines.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -41,9 +41,9 @@ pub(crate) struct FlowLog {
     path: PathBuf,
     max_size: u64,
     metrics: WorkMetrics,
-    /// For each domain: its names by address, the digest of the records that they came from, and the earliest time to
+    /// For each domain and zone: its names by address, the digest of the records that they came from, and the earliest time to
     /// refresh them.
-    names: HashMap<Label, (Names, Digest, Instant)>,
+    names: HashMap<(Label, u32), (Names, Digest, Instant)>,
     failing: bool,
 }
 
@@ -148,34 +148,39 @@ impl FlowLog {
                 ));
             }
         }
-        self.names.retain(|it, _| directory.ids.contains_key(it));
+        self.names.retain(|(it, _), _| directory.ids.contains_key(it));
         drop(directory);
         let mut lines = Vec::new();
         for (domain, records) in domains {
-            let names = self.names(&domain);
-            lines.extend(records.into_iter().map(|(event, it)| Line {
-                event,
-                flow: it.into_flow(&domain, names, vec![host.clone()]),
+            let zones = BTreeSet::from_iter(records.iter().map(|(_, it)| it.seen.zone));
+            zones.into_iter().for_each(|zone| self.refresh_names(&domain, zone));
+            lines.extend(records.into_iter().map(|(event, it)| {
+                let (names, ..) = &self.names[&(domain.clone(), it.seen.zone)];
+                let flow = it.into_flow(&domain, names, vec![host.clone()]);
+                Line { event, flow }
             }));
         }
         lines
     }
 
-    /// A domain's cached names. Refreshes are throttled to a tenth of the time, since a large domain may change
+    /// Refreshes a domain's cached names. That is throttled to a tenth of the time, since a large domain may change
     /// constantly.
-    fn names(&mut self, domain: &Label) -> &Names {
+    fn refresh_names(&mut self, domain: &Label, zone: u32) {
         let (view_reader, begun) = (&self.agent.node.views, Instant::now());
         if self
             .names
-            .get(domain)
+            .get(&(domain.clone(), zone))
             .is_none_or(|(_, root, next)| *next <= begun && *root != view_reader.root(&Scope::Domain(domain.clone())))
         {
             let seen = view_reader.read(domain);
-            let names = seen.view.as_ref().map(trace::names).unwrap_or_default();
+            let names = seen
+                .view
+                .as_ref()
+                .map(|it| trace::names_in_zone(it, zone))
+                .unwrap_or_default();
             self.names
-                .insert(domain.clone(), (names, seen.root, begun + 10 * begun.elapsed()));
+                .insert((domain.clone(), zone), (names, seen.root, begun + 10 * begun.elapsed()));
         }
-        &self.names[domain].0
     }
 
     /// Opens the file each time, so that logrotate may rename it.

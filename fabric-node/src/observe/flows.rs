@@ -17,7 +17,7 @@ use crate::display::node_names;
 
 pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
     let limit = bounded("the limit", query.limit.unwrap_or(1000), 1..=RECORDS_MAX)?;
-    let tracer = tracer(&agent.node.views, domain).await?;
+    let mut tracer = tracer(&agent.node.views, domain).await?;
     let (mut hosts, mut result) = (tracer.view.involved_hosts(), Flows::default());
     if let Some(name) = &query.host {
         let names = agent.node.views.node_names();
@@ -29,18 +29,25 @@ pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Re
             )));
         }
     }
-    let records = collect(agent, domain, &hosts, filter(&tracer, &query)?, &mut result).await;
+    let mut named = [&query.endpoint, &query.from, &query.to].into_iter().flatten();
+    let zone = named.find_map(|it| record::zone_of_endpoint(&tracer, it));
+    tracer.enter_zone(zone.unwrap_or(0));
+    let mut records = collect(agent, domain, &hosts, filter(&tracer, &query)?, &mut result).await;
+    records.retain(|(it, _)| zone.is_none_or(|zone| zone == it.seen.zone));
     result.more |= records.len() > limit;
+    let mut records = Vec::from_iter(records.into_iter().take(limit).enumerate());
+    // Entering a zone takes time.
+    records.sort_by_key(|(_, (it, _))| it.seen.zone);
     blocking(move || {
-        result
-            .flows
-            .extend(records.into_iter().take(limit).map(|(mut record, hosts)| {
-                // The current rules apply to open connections too.
-                if !query.dropped {
-                    record.rules = record.paths(&tracer).first().map(record::rules).unwrap_or_default();
-                }
-                record.into_flow(&tracer.view.domain, &tracer.names, hosts)
-            }));
+        let flows = records.into_iter().map(|(position, (mut record, hosts))| {
+            tracer.enter_zone(record.seen.zone);
+            // The current rules apply to open connections too.
+            if !query.dropped {
+                record.rules = record.paths(&tracer).first().map(record::rules).unwrap_or_default();
+            }
+            (position, record.into_flow(&tracer.view.domain, &tracer.names, hosts))
+        });
+        result.flows.extend(BTreeMap::from_iter(flows).into_values());
         result
     })
     .await
@@ -61,7 +68,7 @@ pub(super) async fn collect(
         for record in records {
             let seen = record.seen.clone();
             let (first, hosts) = merged
-                .entry((seen.tuple, seen.outcome.reason()))
+                .entry((seen.zone, seen.tuple, seen.outcome.reason()))
                 .or_insert((record.clone(), Vec::new()));
             // After a migration, the former host keeps an outdated entry.
             if seen.time > first.seen.time {
@@ -99,7 +106,8 @@ async fn ask_hosts(
         .call_all::<(Vec<_>, bool)>(hosts, &call, coverage)
         .await
         .into_iter();
-    let join = |(mut record, step, rejects): (Record, _, bool)| {
+    let join = |(mut record, step, rejects, zone): (Record, _, bool, _)| {
+        record.seen.zone = zone;
         record.rules.iter_mut().for_each(|it| it.rejects = rejects);
         Record { step, ..record }
     };

@@ -199,6 +199,12 @@ pub(super) fn protocol_number(name: &str) -> Result<u8, ApiError> {
     })
 }
 
+/// The conntrack zone of the endpoint with this name.
+pub(super) fn zone_of_endpoint(tracer: &Tracer, text: &str) -> Option<u32> {
+    let endpoint = tracer.view.endpoints.get(&text.parse::<Label>().ok()?)?;
+    Some(tracer.domain.networks.get(&endpoint.spec.network)?.conntrack_zone)
+}
+
 /// Resolves user input to addresses. It may be an address, the name of an endpoint, load balancer or floating IP, or a
 /// DNS name of the domain.
 pub(super) fn addresses(Tracer { view, .. }: &Tracer, text: &str) -> Result<Vec<IpAddr>, ApiError> {

@@ -30,6 +30,8 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
     )?);
     let mut tracer = tracer(&agent.node.views, domain).await?;
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
+    let zone = zone(&tracer, &query, tuple)?;
+    tracer.enter_zone(zone);
     // No backend health is set yet, so these paths cover all backends.
     let possible = tracer.paths(tuple, None);
     let mut health = agent.health(&hosts(&tracer, &possible), &mut coverage).await;
@@ -115,6 +117,25 @@ fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
         source: (source, 0).into(),
         destination: (destination, port).into(),
     })
+}
+
+/// The conntrack zone in which the trace starts. Names decide, because addresses may exist in several zones.
+fn zone(tracer: &Tracer, query: &TraceQuery, tuple: Tuple) -> Result<u32, ApiError> {
+    let [from, to] = [&query.source, &query.destination].map(|it| record::zone_of_endpoint(tracer, it));
+    let address = tuple.destination.ip();
+    if from.zip(to).is_some_and(|(from, to)| from != to) && !tracer.is_outside(address) {
+        return Err(ApiError::refused(format!(
+            "no router joins the networks of {} and {}; to see where its packets go, trace to {address}",
+            query.source, query.destination
+        )));
+    }
+    let by_address = || {
+        [tuple.source.ip(), address]
+            .into_iter()
+            .filter_map(|it| tracer.zone_of_address(it))
+            .max()
+    };
+    Ok(from.or(to).or_else(by_address).unwrap_or(0))
 }
 
 /// Chooses the source and destination address. Prefers a pair on the same side of the gateway, and then IPv4.

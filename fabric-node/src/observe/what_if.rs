@@ -23,7 +23,7 @@ pub(crate) async fn add_broken_connections(
     writes: BTreeMap<Key, Option<Body>>,
     result: &mut Flows,
 ) -> Result<(), ApiError> {
-    let (before, view_reader) = (tracer(&agent.node.views, domain).await?, agent.node.views.clone());
+    let (mut before, view_reader) = (tracer(&agent.node.views, domain).await?, agent.node.views.clone());
     let mut open = flows::collect(
         agent,
         domain,
@@ -44,9 +44,12 @@ pub(crate) async fn add_broken_connections(
     if open.is_empty() {
         return Ok(());
     }
+    open.sort_by_key(|(it, _)| it.seen.zone);
     let cut = blocking(move || {
-        let after = Tracer::new(view_reader.preview(&before.view.domain, &writes)?);
+        let mut after = Tracer::new(view_reader.preview(&before.view.domain, &writes)?);
         Some(Vec::from_iter(open.into_iter().filter_map(|(record, hosts)| {
+            before.enter_zone(record.seen.zone);
+            after.enter_zone(record.seen.zone);
             let path = broken_path(&record, &before, &after)?;
             let mut flow = record.into_flow(&before.view.domain, &before.names, hosts);
             flow.reason = Some(path.reason.unwrap_or("translation_changed").into());

@@ -1,5 +1,6 @@
 //! Lookup tables of the programmed ports for DHCP, DNS and address learning. The reconciler keeps them up to date.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::RwLockWriteGuard;
@@ -10,7 +11,7 @@ use datapath::UplinkStatus;
 use overlay::fact::Binding;
 use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
-use overlay::name::{DomainName, EndpointName, NetworkName};
+use overlay::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use overlay::object::domain::Encryption;
 use overlay::object::services::Record;
 
@@ -58,6 +59,7 @@ impl Workload {
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) mtu: u16,
+    pub(crate) conntrack_zone: u32,
     /// The MAC address of the service addresses.
     pub(crate) mac: [u8; 6],
     pub(crate) services: Arc<Services>,
@@ -76,7 +78,10 @@ pub(crate) type Learnable = ([u8; 6], Option<IpAddr>);
 pub(crate) struct Domain {
     pub(crate) networks: BTreeMap<NetworkName, Arc<Network>>,
     pub(crate) addresses: BTreeMap<EndpointName, Box<[IpAddr]>>,
-    pub(crate) names: BTreeMap<IpAddr, EndpointName>,
+    /// An address has several names only where subnets overlap.
+    names: BTreeMap<IpAddr, Vec<EndpointName>>,
+    /// The conntrack zones of attached endpoints and of load balancers, if a network has a resolver.
+    zones: BTreeMap<EndpointName, u32>,
     /// The static DNS records of all networks.
     pub(crate) records: StaticRecords,
     /// The endpoints of each qualified alias, and the aliases of each endpoint.
@@ -130,7 +135,7 @@ impl Directory {
                     change
                         .stations
                         .iter()
-                        .filter_map(|((_, mac), station)| Some((mac.octets(), station.as_ref()?))),
+                        .filter_map(|(key, station)| Some((*key, station.as_ref()?))),
                 );
                 &change.forwarding
             }
@@ -179,24 +184,27 @@ impl Domain {
             records: by_name(&forwarding.domain, &forwarding.zone.records),
             ..Self::default()
         };
-        let services = forwarding.edge.balancers.iter();
-        domain
-            .names
-            .extend(services.flat_map(|(name, it)| it.frontends.iter().map(|it| (it.address, name.clone()))));
+        for (name, balancer) in &forwarding.edge.balancers {
+            for frontend in &balancer.frontends {
+                domain.names.entry(frontend.address).or_default().push(name.clone());
+                let segment = frontend.network.as_ref().and_then(|it| forwarding.networks.get(it));
+                domain.zones.extend(segment.map(|it| (name.clone(), it.conntrack_zone)));
+            }
+        }
         domain.add(
             forwarding,
-            forwarding
-                .stations
-                .iter()
-                .map(|((_, mac), station)| (mac.octets(), station)),
+            forwarding.stations.iter().map(|(key, station)| (*key, station)),
         );
         domain
     }
 
-    fn add<'a>(&mut self, forwarding: &Forwarding, stations: impl Iterator<Item = ([u8; 6], &'a FdbEntry)>) {
+    fn add<'a>(&mut self, forwarding: &Forwarding, stations: impl Iterator<Item = ((Vni, Mac), &'a FdbEntry)>) {
         for (name, addresses) in &forwarding.names {
-            self.names
-                .extend(addresses.iter().map(|address| (*address, name.clone())));
+            for address in addresses {
+                let names = self.names.entry(*address).or_insert_with(|| Vec::with_capacity(1));
+                names.retain(|it| it != name);
+                names.push(name.clone());
+            }
             self.addresses.insert(name.clone(), addresses.clone());
         }
         for (endpoint, aliases) in &forwarding.zone.aliases {
@@ -209,8 +217,16 @@ impl Domain {
             }
             self.aliases.insert(endpoint.clone(), aliases);
         }
-        for (mac, station) in stations.filter(|(_, station)| station.place == Location::Here) {
-            if let Some(sharing) = &station.sharing {
+        let zones = BTreeMap::from_iter(forwarding.networks.values().map(|it| (it.vni, it.conntrack_zone)));
+        for ((vni, mac), station) in stations {
+            if let Some(zone) = zones
+                .get(&vni)
+                .filter(|_| self.addresses.contains_key(&station.endpoint))
+            {
+                self.zones.insert(station.endpoint.clone(), *zone);
+            }
+            if let Some(sharing) = station.sharing.as_ref().filter(|_| station.place == Location::Here) {
+                let mac = mac.octets();
                 let learned = sharing.learned.keys().map(|address| (mac, Some(*address)));
                 self.held
                     .entry(station.endpoint.clone())
@@ -222,6 +238,7 @@ impl Domain {
 
     fn remove(&mut self, endpoint: &EndpointName) {
         self.held.remove(endpoint);
+        self.zones.remove(endpoint);
         for alias in self.aliases.remove(endpoint).into_iter().flatten() {
             if self
                 .aliased
@@ -232,8 +249,19 @@ impl Domain {
             }
         }
         for address in self.addresses.remove(endpoint).into_iter().flatten() {
-            self.names.remove(&address);
+            if let Entry::Occupied(mut names) = self.names.entry(address) {
+                names.get_mut().retain(|it| it != endpoint);
+                if names.get().is_empty() {
+                    names.remove();
+                }
+            }
         }
+    }
+
+    /// The endpoint or load balancer that has an address, preferably in this conntrack zone.
+    pub(crate) fn name(&self, address: IpAddr, zone: u32) -> Option<&EndpointName> {
+        let names = self.names.get(&address)?.iter();
+        names.max_by_key(|it| self.zones.get(*it) == Some(&zone))
     }
 
     /// The addresses of all endpoints that have a qualified alias.
@@ -282,6 +310,7 @@ impl Network {
         let router = segment.router.as_ref().and_then(|name| forwarding.routers.get(name));
         Self {
             mtu: segment.mtu,
+            conntrack_zone: segment.conntrack_zone,
             mac: router.map_or([0; 6], |router| router.mac.octets()),
             services: segment.services.clone(),
             zone: format!("{}.internal", forwarding.domain),
@@ -298,7 +327,7 @@ impl Network {
             .subnets
             .iter()
             .find(|subnet| subnet.contains(address))
-            .map(|subnet| self.services.router_address(*subnet))
+            .map(|subnet| self.services.address(*subnet))
     }
 
     /// The search domain to offer.

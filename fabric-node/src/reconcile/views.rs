@@ -72,6 +72,11 @@ impl ViewReader {
     /// Builds the current view of a domain. It decodes a copy of the records, so that a large domain does not keep the
     /// replica locked.
     pub(crate) fn read(&self, domain: &DomainName) -> DomainSnapshot {
+        self.read_matching(domain, |_| true)
+    }
+
+    /// Like [`Self::read`], but only from the records with these keys.
+    pub(crate) fn read_matching(&self, domain: &DomainName, is_wanted: impl Fn(&Key) -> bool) -> DomainSnapshot {
         let (names, cluster, scope) = (
             self.node_names(),
             self.membership.cluster(),
@@ -81,8 +86,13 @@ impl ViewReader {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             (
                 self.read_inputs(replica, names, &cluster.anchors, &verify).cluster,
-                Vec::from_iter(replica.intents(&scope).map(|(_, it)| it.clone())),
-                Vec::from_iter(replica.facts(&scope).cloned()),
+                Vec::from_iter(
+                    replica
+                        .intents(&scope)
+                        .filter(|it| is_wanted(it.0))
+                        .map(|it| it.1.clone()),
+                ),
+                Vec::from_iter(replica.facts(&scope).filter(|it| is_wanted(&it.key)).cloned()),
                 replica.root(&scope),
             )
         });
@@ -229,6 +239,7 @@ impl ViewReader {
             let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
             guard.refresh(replica, ClaimRules::new(&cluster.anchors, replica), &verify);
         });
+        guard.catalogue.disjoint_subnets = cluster_version < 7;
         guard.catalogue.exclusive_sources = cluster_version < overlay::view::workload::SINCE;
         guard.catalogue.small_policies = cluster_version < 7;
         guard.catalogue.node_addresses = node_addresses;

@@ -1,5 +1,6 @@
 //! DHCPv4 (RFC 2131, RFC 2132). An endpoint's address is fixed, so there is no lease database and any host can renew.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use datapath::Reason;
@@ -34,7 +35,7 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, message: &[u8]) -> Result
     }
     let [kind] = fixed(&request, OptionCode::MessageType).ok_or(Reason::ServiceMalformed)?;
     let wanted = fixed(&request, OptionCode::RequestedIpAddress).map_or(request.ciaddr(), Ipv4Addr::from);
-    let (lease, server) = lease(workload, wanted).ok_or(Reason::ServiceRefused)?;
+    let (lease, server) = lease(workload, dhcp, wanted).ok_or(Reason::ServiceRefused)?;
     let renews = !request.ciaddr().is_unspecified();
     // Some clients name their server in a renewal, and that address changes with the subnet.
     let other_server = !renews && fixed(&request, OptionCode::ServerIdentifier).is_some_and(|id| id != server.octets());
@@ -84,11 +85,9 @@ fn fixed<const N: usize>(request: &Request<'_>, code: OptionCode) -> Option<[u8;
 
 /// The address to lease (the requested one if the endpoint has it, else its first), and the server's address in that
 /// subnet.
-fn lease(workload: &Workload, wanted: Ipv4Addr) -> Option<(Ipv4Net, Ipv4Addr)> {
-    let addresses = &workload.port.addresses;
-    let (address, length) = addresses
-        .get_key_value(&wanted.into())
-        .or_else(|| addresses.first_key_value())?;
+fn lease(workload: &Workload, dhcp: &Dhcp, wanted: Ipv4Addr) -> Option<(Ipv4Net, Ipv4Addr)> {
+    let served = workload.port.addresses.iter().filter(|(it, _)| dhcp.serves(**it));
+    let (address, length) = served.min_by_key(|(it, _)| **it != wanted)?;
     match (*address, workload.network.service_address(*address)?) {
         (IpAddr::V4(address), IpAddr::V4(server)) => Some((Ipv4Net::new(address, *length).ok()?, server)),
         _ => None,
@@ -101,6 +100,34 @@ fn ipv4(addresses: &[IpAddr]) -> Option<Vec<Ipv4Addr>> {
         IpAddr::V6(_) => None,
     });
     Some(Vec::from_iter(own)).filter(|it| !it.is_empty())
+}
+
+/// The routes for a lease, the most important first, starting with the default route. A prefix is listed only once.
+fn routes(workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) -> Vec<(Ipv4Net, Ipv4Addr)> {
+    // A server outside the subnet has a link-local address, which the client must be told is on-link.
+    let to_services = Some(server)
+        .filter(|it| lease.contains(it))
+        .unwrap_or(Ipv4Addr::UNSPECIFIED);
+    let services = to_services.is_unspecified().then_some(server.into()).into_iter();
+    let services = services.chain(workload.network.services.metadata_addresses().iter().copied());
+    let configured = dhcp
+        .routes
+        .iter()
+        .filter(|it| it.via.is_unspecified() || lease.contains(&it.via));
+    let default = dhcp.default_route.then(IpNet::default);
+    let routed = default.into_iter().chain(workload.port.options.routes.iter().copied());
+    let routed = routed.filter(|_| workload.port.gateways.contains(&server.into()));
+    let all = services
+        .map(|address| (IpNet::from(address), to_services))
+        .chain(configured.map(|it| (it.prefix.net(), it.via)))
+        .chain(routed.map(|prefix| (prefix, server)));
+    let mut seen = HashSet::new();
+    let mut routes = Vec::from_iter(all.filter_map(|(prefix, via)| match prefix {
+        IpNet::V4(prefix) if seen.insert(prefix) => Some((prefix, via)),
+        _ => None,
+    }));
+    routes.sort_by_key(|(prefix, _)| prefix.prefix_len() != 0);
+    routes
 }
 
 struct Reply {
@@ -135,11 +162,14 @@ impl Reply {
 
     /// Adds the options, most important first.
     fn configure(&mut self, workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) {
-        let routed = workload.port.gateways.contains(&server.into());
+        let routes = routes(workload, dhcp, lease, server);
+        let default = routes
+            .first()
+            .filter(|(to, via)| to.prefix_len() == 0 && !via.is_unspecified());
         self.add(DhcpOption::SubnetMask(lease.netmask()));
         self.add(DhcpOption::BroadcastAddr(lease.broadcast()));
         self.add(DhcpOption::InterfaceMtu(workload.network.mtu));
-        self.add((routed && dhcp.default_route).then(|| DhcpOption::Router(vec![server])));
+        self.add(default.map(|(_, via)| DhcpOption::Router(vec![*via])));
         self.add(ipv4(&workload.resolvers()).map(DhcpOption::DomainNameServer));
         self.add(ipv4(&dhcp.ntp_servers).map(DhcpOption::NtpServers));
         self.add(DhcpOption::Hostname(workload.name.to_string()));
@@ -160,25 +190,18 @@ impl Reply {
             self.message.set_fname_str(file.as_str());
             self.add(DhcpOption::BootfileName(file.as_str().into()));
         }
-        if routed {
-            self.routes(workload, server, dhcp.default_route);
-        }
+        self.add_routes(routes);
     }
 
     /// As many routes as fit one option. Clients that use them ignore the router option, so the default route is among
     /// them (RFC 3442).
-    fn routes(&mut self, workload: &Workload, gateway: Ipv4Addr, default_route: bool) {
-        let prefixes = workload.port.options.routes.iter().filter_map(|prefix| match prefix {
-            IpNet::V4(v4) => Some(*v4),
-            IpNet::V6(_) => None,
+    fn add_routes(&mut self, mut routes: Vec<(Ipv4Net, Ipv4Addr)>) {
+        let mut room = self.room.saturating_sub(2).min(u8::MAX.into());
+        routes.retain(|(prefix, _)| {
+            let rest = room.checked_sub(5 + usize::from(prefix.prefix_len().div_ceil(8)));
+            room = rest.unwrap_or(room);
+            rest.is_some()
         });
-        let (mut routes, mut room) = (Vec::new(), self.room.saturating_sub(2).min(u8::MAX.into()));
-        for prefix in default_route.then(Ipv4Net::default).into_iter().chain(prefixes) {
-            if let Some(rest) = room.checked_sub(5 + usize::from(prefix.prefix_len().div_ceil(8))) {
-                routes.push((prefix, gateway));
-                room = rest;
-            }
-        }
         routes.sort_by_key(|(prefix, _)| prefix.prefix_len() == 0);
         self.add((!routes.is_empty()).then_some(DhcpOption::ClasslessStaticRoute(routes)));
     }

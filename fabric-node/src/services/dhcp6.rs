@@ -49,7 +49,7 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, to: Envelope, message: &[
         Type::Confirm | Type::Release | Type::Decline => vec![status(Status::Success)],
         Type::InformationRequest => configuration(workload, dhcp),
         _ => [
-            leases(workload, options, matches!(kind, Type::Renew | Type::Rebind)),
+            leases(workload, dhcp, options, matches!(kind, Type::Renew | Type::Rebind)),
             configuration(workload, dhcp),
         ]
         .concat(),
@@ -96,8 +96,21 @@ fn ipv6<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> Vec<Ipv6Addr> {
     own.collect()
 }
 
+/// The endpoint's addresses that it gets by DHCPv6.
+pub(super) fn leased_addresses(workload: &Workload, dhcp: &Dhcp) -> Vec<Ipv6Addr> {
+    let addresses = workload.port.addresses.keys();
+    ipv6(addresses.filter(|it| dhcp.serves(**it) && !is_stateless(workload, dhcp, **it)))
+}
+
+/// Whether the guest forms one of the endpoint's addresses by SLAAC.
+pub(super) fn is_stateless(workload: &Workload, dhcp: &Dhcp, address: IpAddr) -> bool {
+    let is_eui64 =
+        matches!(address, IpAddr::V6(it) if it.octets()[8..] == workload.port.mac.link_local().octets()[8..]);
+    dhcp.slaac && is_eui64 && workload.port.addresses.get(&address) == Some(&64)
+}
+
 /// Gives the endpoint's addresses to the first IA_NA. A renewal also revokes the addresses that the endpoint has lost.
-fn leases(workload: &Workload, requested: &DhcpOptions, renews: bool) -> Vec<DhcpOption> {
+fn leases(workload: &Workload, dhcp: &Dhcp, requested: &DhcpOptions, renews: bool) -> Vec<DhcpOption> {
     let lease = |addr, seconds| {
         DhcpOption::IAAddr(IAAddr {
             addr,
@@ -106,7 +119,7 @@ fn leases(workload: &Workload, requested: &DhcpOptions, renews: bool) -> Vec<Dhc
             opts: DhcpOptions::new(),
         })
     };
-    let (mut own, t1, t2) = (ipv6(workload.port.addresses.keys()), RENEW_SECONDS, REBIND_SECONDS);
+    let (mut own, t1, t2) = (leased_addresses(workload, dhcp), RENEW_SECONDS, REBIND_SECONDS);
     let answers = requested.iter().filter_map(|option| match option {
         DhcpOption::IANA(association) => {
             let none = own.is_empty().then(|| status(Status::NoAddrsAvail));

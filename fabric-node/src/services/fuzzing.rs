@@ -58,8 +58,7 @@ pub(super) fn workload() -> Workload {
         subnets: from_value(json!(["10.0.0.0/24", "fd00::/64"])).unwrap(),
         dhcp: from_value(json!({"enabled": true})).unwrap(),
         dns: from_value(json!({"enabled": true})).unwrap(),
-        multicast_rate: None,
-        router_addresses: Vec::new(),
+        ..Services::default()
     };
     let routes = (0..200).flat_map(|n| [format!("10.1.{n}.0/24"), format!("fd01:{n}::/64")]);
     let port = Port {
@@ -80,6 +79,7 @@ pub(super) fn workload() -> Workload {
         .collect();
     let network = Network {
         mtu: 1280,
+        conntrack_zone: 0,
         mac: [2; 6],
         services: services.into(),
         zone: "red.internal".into(),

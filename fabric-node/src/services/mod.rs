@@ -1,5 +1,5 @@
-//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, announcements of shared addresses,
-//! rejected packets, and a migrated guest's first frame.
+//! Answers the frames that the datapath punts: DHCP, router solicitations, DNS, metadata, announcements of shared
+//! addresses, rejected packets, and a migrated guest's first frame.
 
 mod dhcp4;
 mod dhcp6;
@@ -9,6 +9,7 @@ mod frame;
 pub(crate) mod fuzzing;
 pub(crate) mod health;
 mod learning;
+mod metadata;
 mod queue;
 mod ra;
 mod reject;
@@ -21,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY,
-    KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_METADATA, KIND_NEW_MAC, KIND_REJECT,
+    KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -48,6 +49,7 @@ struct Server {
     queue: FairQueue<Punted>,
     hold: Hold,
     resolver: dns::Resolver,
+    metadata: metadata::Server,
     learners: learning::Learners,
     advertiser: ra::Advertiser,
     health: health::Replies,
@@ -98,6 +100,7 @@ impl Server {
         let directory = local.context.reconcile.directory.clone();
         Self {
             resolver: dns::Resolver::new(directory.clone(), sender.clone()),
+            metadata: metadata::Server::new(directory.clone(), sender.clone()),
             learners: learning::Learners::new(local.clone(), sender.clone()),
             advertiser: ra::Advertiser::default(),
             queue: FairQueue::default(),
@@ -118,10 +121,9 @@ impl Server {
         }
     }
 
-    /// Counts a dropped DHCP, DNS or health check frame. Other kinds are copies, or were already counted by the
-    /// datapath.
+    /// Counts a dropped frame to a service. Other kinds are copies, or were already counted by the datapath.
     fn count_drop(&self, punted: &Punted, reason: Reason) {
-        if matches!(punted.kind, KIND_DHCP | KIND_DNS | KIND_HEALTH) {
+        if matches!(punted.kind, KIND_DHCP | KIND_DNS | KIND_HEALTH | KIND_METADATA) {
             let port = PortId {
                 domain: punted.domain,
                 endpoint: punted.endpoint,
@@ -141,6 +143,7 @@ impl Server {
             .ok_or(Reason::ServiceRefused)?;
         match punted.kind {
             KIND_DNS => self.resolver.handle(workload, &Request::parse(&punted.frame)?)?,
+            KIND_METADATA => self.metadata.handle(&workload, &Request::parse(&punted.frame)?)?,
             KIND_DHCP => {
                 if let Some(reply) = configure(&workload, &Request::parse(&punted.frame)?)? {
                     self.sender.send(workload.id, &reply);
@@ -169,6 +172,7 @@ impl Server {
     fn tick(&mut self, now: Instant) {
         self.moves.retain(|_, task| !task.is_finished());
         self.resolver.forget_idle();
+        self.metadata.forget_idle();
         self.learners.forget_idle();
         let workloads: Vec<_> = self.directory.read().workloads.values().cloned().collect();
         self.advertiser

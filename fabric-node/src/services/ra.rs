@@ -11,6 +11,7 @@ use overlay::forwarding::SERVICE_LINK_LOCAL;
 use tokio::time::Instant;
 
 use super::dhcp4::LEASE_SECONDS;
+use super::dhcp6;
 use super::frame::{dns_name, octets};
 use crate::reconcile::announce::{ALL_NODES, ALL_NODES_MAC, nd};
 use crate::reconcile::directory::Workload;
@@ -23,9 +24,10 @@ const ROUTES_MAX: usize = 17;
 
 const ADVERTISEMENT: u8 = 134;
 const HOP_LIMIT: u8 = 64;
-const MANAGED_AND_OTHER: u8 = 0xc0;
-/// Without the autonomous flag: SLAAC addresses would fail anti-spoofing.
+const MANAGED: u8 = 0x80;
+const OTHER_CONFIGURATION: u8 = 0x40;
 const ON_LINK: u8 = 0x80;
+const AUTONOMOUS: u8 = 0x40;
 
 pub(super) const SOURCE_LINK_ADDRESS: u8 = 1;
 const PREFIX: u8 = 3;
@@ -57,11 +59,13 @@ impl Advertiser {
     }
 }
 
-/// The advertisement for a workload, if its network has DHCP and an IPv6 subnet.
+/// The advertisement for a workload, if its network has DHCP for an IPv6 subnet.
 pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     let network = &workload.network;
+    let dhcp = network.services.dhcp.as_ref()?;
     let subnets = network.services.subnets.iter().filter_map(|subnet| subnet.ipv6());
-    network.services.dhcp.as_ref().and(subnets.clone().next())?;
+    let subnets = subnets.filter(|it| dhcp.serves(it.addr().into()));
+    subnets.clone().next()?;
     let router = if workload.port.gateways.iter().any(IpAddr::is_ipv6) {
         ROUTER_SECONDS
     } else {
@@ -73,10 +77,20 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     body.extend(option(SOURCE_LINK_ADDRESS, &[&network.mac]));
     body.extend(option(MTU, &[&[0; 4], &network.mtu.to_be_bytes()]));
     for subnet in subnets {
+        // Any other SLAAC address would fail anti-spoofing.
+        let mut own = workload
+            .port
+            .addresses
+            .keys()
+            .filter(|it| IpNet::V6(subnet).contains(*it));
+        let is_autonomous = own.any(|it| dhcp6::is_stateless(workload, dhcp, *it));
         body.extend(option(
             PREFIX,
             &[
-                &[subnet.prefix_len(), ON_LINK],
+                &[
+                    subnet.prefix_len(),
+                    if is_autonomous { ON_LINK | AUTONOMOUS } else { ON_LINK },
+                ],
                 &lifetime,
                 &lifetime,
                 &[0; 4],
@@ -113,11 +127,16 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     } else {
         router.to_be_bytes()
     };
+    let managed = if dhcp6::leased_addresses(workload, dhcp).is_empty() {
+        0
+    } else {
+        MANAGED
+    };
     Some(nd(
         (network.mac, SERVICE_LINK_LOCAL),
         (to_mac, ALL_NODES),
         ADVERTISEMENT,
-        [HOP_LIMIT, MANAGED_AND_OTHER, high, low],
+        [HOP_LIMIT, managed | OTHER_CONFIGURATION, high, low],
         &body,
     ))
 }

@@ -28,6 +28,8 @@ pub struct Catalogue {
     pub(super) externals: Externals,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
+    /// The cluster is too old for overlapping subnets in a domain.
+    pub disjoint_subnets: bool,
     /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
     pub small_policies: bool,
     /// Pool addresses that another node may be giving to a floating IP. They are chosen only if no other is free.

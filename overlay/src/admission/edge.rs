@@ -77,14 +77,15 @@ struct Rules<'a> {
     pools: PrefixIndex<()>,
     /// The first gateway of each router.
     gateway_of: BTreeMap<&'a Label, &'a Label>,
-    frontends: BTreeSet<IpAddr>,
-    /// The owner of each exclusively assigned address.
-    owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
+    /// The addresses of load balancers, each with its `network`.
+    frontends: BTreeSet<(IpAddr, Option<&'a Label>)>,
+    /// The owners of each exclusively assigned address. Endpoints in overlapping subnets may have the same one.
+    owners: BTreeMap<IpAddr, Vec<(Kind, &'a Label)>>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
     /// Floating IPs by endpoint and family.
     assigned: BTreeMap<(&'a Label, bool), &'a Label>,
-    /// Floating IPs by inner address.
-    inner: BTreeMap<IpAddr, &'a Label>,
+    /// Floating IPs by gateway and inner address.
+    inner: BTreeMap<(&'a Label, IpAddr), &'a Label>,
 }
 
 impl<'a> Rules<'a> {
@@ -104,19 +105,19 @@ impl<'a> Rules<'a> {
                 .clone()
                 .for_each(|(name, it)| externals.set(domain, name, it, true));
         }
-        let pools = gateways.clone().flat_map(|(_, it)| it.address_pool.iter());
+        let pools = gateways.clone().flat_map(|(_, it)| it.pool());
         let mut rules = Self {
             domain,
             contents,
             lookup: Lookup::new(contents),
             nodes: outside.nodes,
             externals,
-            pools: pools.map(|it| (it.net(), ())).collect(),
+            pools: pools.map(|it| (it, ())).collect(),
             gateway_of: gateways.rev().map(|(name, it)| (&it.router, name)).collect(),
             frontends: contents
                 .balancers
                 .values()
-                .flat_map(|it| it.addresses.iter().copied())
+                .flat_map(|it| it.addresses.iter().map(|address| (*address, it.network.as_ref())))
                 .collect(),
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
@@ -156,16 +157,18 @@ impl<'a> Rules<'a> {
                 .iter()
                 .copied()
                 .chain(spec.allowed_addresses.iter().filter_map(|it| it.host_address()));
-            self.owners
-                .extend(addresses.map(|address| (address, (Kind::Endpoint, name))));
+            for address in addresses {
+                self.owners.entry(address).or_default().push((Kind::Endpoint, name));
+            }
         }
         let claimed = self
             .contents
             .claimed
             .iter()
             .filter(|(_, name)| endpoints.contains_key(*name));
-        self.owners
-            .extend(claimed.map(|((_, address), name)| (*address, (Kind::Endpoint, name))));
+        for ((_, address), name) in claimed {
+            self.owners.entry(*address).or_default().push((Kind::Endpoint, name));
+        }
     }
 
     fn subnets_of(&self, network: &Label) -> impl Iterator<Item = IpNet> + use<'a> {
@@ -260,7 +263,8 @@ impl<'a> Rules<'a> {
             return Ok(());
         };
         if let Some(&first) = addresses.iter().find(|it| it.is_ipv4() == v4) {
-            self.take_inner(first, name).map_err(|fault| ("spec.endpoint", fault))?;
+            self.take_inner((&spec.gateway, first), name)
+                .map_err(|fault| ("spec.endpoint", fault))?;
         }
         let has_family = self.subnets_of(network).any(|it| it.addr().is_ipv4() == v4);
         require(
@@ -273,17 +277,12 @@ impl<'a> Rules<'a> {
     fn inner_address(
         &mut self,
         name: &'a Label,
-        spec: &FloatingIPSpec,
+        spec: &'a FloatingIPSpec,
         inner: IpAddr,
         gateway: &GatewaySpec,
     ) -> Result<(), Fault> {
         if spec.endpoint.is_some() {
             return Err(Fault::Field("specify either `endpoint` or `innerAddress`"));
-        }
-        if self.frontends.contains(&inner) {
-            return Err(Fault::Field(
-                "it belongs to a load balancer; add an address of the pool to that instead",
-            ));
         }
         let (network, subnet) = self
             .lookup
@@ -291,18 +290,26 @@ impl<'a> Rules<'a> {
             .find(|(network, _)| self.is_behind(gateway, network))
             .filter(|_| inner.is_ipv4() == spec.address.is_ipv4())
             .ok_or(Fault::InnerUnreachable(inner))?;
+        if self.frontends.contains(&(inner, None)) || self.frontends.contains(&(inner, Some(network))) {
+            return Err(Fault::Field(
+                "it belongs to a load balancer; add an address of the pool to that instead",
+            ));
+        }
         self.assignable(network, subnet, inner)?;
-        self.take_inner(inner, name)
+        self.take_inner((&spec.gateway, inner), name)
     }
 
     fn assignable(&self, network: &Label, subnet: Subnet, address: IpAddr) -> Result<(), Fault> {
         let (spec, _) = &self.contents.networks[network];
+        if spec.unrouted_subnets.contains(&subnet) {
+            return Err(Fault::Field("the address lies in an unrouted subnet"));
+        }
         spec.check_assignable(subnet, address)
             .map_err(|why| Fault::Reserved(address, why))
     }
 
-    fn take_inner(&mut self, inner: IpAddr, name: &'a Label) -> Result<(), Fault> {
-        let other = self.inner.insert(inner, name);
+    fn take_inner(&mut self, (gateway, inner): (&'a Label, IpAddr), name: &'a Label) -> Result<(), Fault> {
+        let other = self.inner.insert((gateway, inner), name);
         other.map_or(Ok(()), |other| Err(Fault::InnerTaken(inner, other.clone())))
     }
 
@@ -313,8 +320,15 @@ impl<'a> Rules<'a> {
 
     fn balancer(&mut self, name: &'a Label, spec: &LoadBalancerSpec) -> Checked {
         balancer_fields(spec)?;
+        if let Some(network) = spec
+            .network
+            .as_ref()
+            .filter(|it| !self.contents.networks.contains_key(*it))
+        {
+            return Err(("spec.network", Fault::Missing(Kind::Network, network.clone())));
+        }
         for &address in spec.addresses.iter() {
-            self.frontend_address(address)
+            self.frontend_address(spec, address)
                 .map_err(|fault| ("spec.addresses", fault))?;
             for port in spec.ports.iter() {
                 if let Some(other) = self.ports.insert((address, port.protocol, port.port), name) {
@@ -337,24 +351,39 @@ impl<'a> Rules<'a> {
             .map_or(Ok(()), |it| Err(("spec.backends.addresses", Fault::Backend(*it))))
     }
 
-    fn frontend_address(&self, address: IpAddr) -> Result<(), Fault> {
-        self.free(address)?;
-        match self.lookup.subnets(address).next() {
+    fn frontend_address(&self, spec: &LoadBalancerSpec, address: IpAddr) -> Result<(), Fault> {
+        let mut candidates = self
+            .lookup
+            .subnets(address)
+            .filter(|(network, _)| spec.may_use(network));
+        let found = candidates.next();
+        if candidates.next().is_some() {
+            return Err(Fault::Field(
+                "the address lies in several networks; choose one with `network`",
+            ));
+        }
+        self.free(address, spec.network.as_ref())?;
+        match found {
             Some((network, subnet)) => self.assignable(network, subnet, address),
             None if self.pools.overlapping(address).next().is_some() => Ok(()),
             None => Err(Fault::NoSubnetOrPool(address)),
         }
     }
 
-    fn free(&self, address: IpAddr) -> Result<(), Fault> {
-        self.owners.get(&address).map_or(Ok(()), |(kind, other)| {
+    /// Checks that an address has no owner. With `network`, the endpoints of other networks do not count.
+    fn free(&self, address: IpAddr, network: Option<&Label>) -> Result<(), Fault> {
+        let counts = |(kind, name): &&(Kind, &Label)| {
+            *kind != Kind::Endpoint || network.is_none_or(|it| self.contents.endpoints[*name].network == *it)
+        };
+        let owner = self.owners.get(&address).into_iter().flatten().rfind(counts);
+        owner.map_or(Ok(()), |(kind, other)| {
             Err(Fault::Taken(address, *kind, (*other).clone()))
         })
     }
 
     fn take(&mut self, address: IpAddr, kind: Kind, name: &'a Label) -> Result<(), Fault> {
-        self.free(address)?;
-        self.owners.insert(address, (kind, name));
+        self.free(address, None)?;
+        self.owners.insert(address, vec![(kind, name)]);
         Ok(())
     }
 }
@@ -375,9 +404,15 @@ fn gateway_fields(spec: &GatewaySpec) -> Checked {
             "spec.snatAddresses",
             !spec.snat_addresses.is_empty(),
             through_nodes,
-            spec.mode == GatewayMode::Nat && spec.address_pool.is_empty(),
+            spec.mode == GatewayMode::Nat && spec.pool().next().is_none(),
         ),
         ("spec.addressPool", !spec.address_pool.is_empty(), through_nodes, false),
+        (
+            "spec.poolAddresses",
+            !spec.pool_addresses.is_empty(),
+            through_nodes,
+            false,
+        ),
         ("spec.routedPrefixes", !spec.routed_prefixes.is_empty(), routed, routed),
         (
             "spec.virtualAddresses",

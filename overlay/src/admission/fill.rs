@@ -137,7 +137,7 @@ fn addresses(
     let mut all: Vec<IpAddr> = given.addresses.iter().copied().collect();
     let lacks_address =
         |subnet: &Subnet| subnet.ipv6().is_some() && !given.addresses.iter().any(|a| subnet.contains(*a));
-    for subnet in network.subnets.iter().copied().filter(lacks_address) {
+    for subnet in network.automatic_subnets().filter(lacks_address) {
         let free = || network.candidates(domain, name, subnet).filter(|a| !is_taken(a));
         // The ranges may have changed since the address was derived. That must not renumber the endpoint.
         let has_ranges = network.ranges_in(subnet).next().is_some();

@@ -40,10 +40,9 @@ pub(super) fn fill(before: &Contents, part: &[(usize, &Object)], contested: &BTr
         };
         let v4 = family(after, &served, gateway, given);
         let free = gateway
-            .address_pool
-            .iter()
-            .filter(|it| Some(it.net().addr().is_ipv4()) == v4)
-            .flat_map(|prefix| addresses(prefix.net(), name))
+            .pool()
+            .filter(|it| Some(it.addr().is_ipv4()) == v4)
+            .flat_map(|prefix| addresses(prefix, name))
             .filter(|it| !taken.contains(it));
         let candidates = free.take(contested.len() + 1);
         if let Some(address) = candidates.min_by_key(|it| contested.contains(it)) {
@@ -79,7 +78,7 @@ fn family(
 ) -> Option<bool> {
     let endpoint = given.endpoint.as_ref();
     let network = endpoint.and_then(|name| contents.networks.get(&contents.endpoints.get(name)?.network));
-    let is_in_pool = |v4: &bool| gateway.address_pool.iter().any(|it| it.net().addr().is_ipv4() == *v4);
+    let is_in_pool = |v4: &bool| gateway.pool().any(|it| it.addr().is_ipv4() == *v4);
     let suits = |v4: &bool| {
         given.inner_address.is_none_or(|it| it.is_ipv4() == *v4)
             && network.is_none_or(|(it, _)| it.subnets.iter().any(|subnet| subnet.ipv4().is_some() == *v4))

@@ -144,14 +144,7 @@ fn admit_domain(
         return Err(refusals);
     }
     let (after, holders) = fill::fill(domain, before, part, vnis, &catalogue.contested);
-    let mut refusals = rules::check(
-        domain,
-        before,
-        (&after, &holders),
-        part,
-        vnis,
-        catalogue.exclusive_sources,
-    );
+    let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, catalogue);
     refusals.extend(quota::check(before, &after, part, catalogue.small_policies));
     let outside = edge::Outside {
         nodes: &catalogue.node_addresses,

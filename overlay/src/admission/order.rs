@@ -111,6 +111,7 @@ fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -
                 labels: new.labels.clone(),
                 description: new.description.clone(),
                 binding: new.binding.clone(),
+                metadata: new.metadata.clone(),
                 ..old
             }
 }

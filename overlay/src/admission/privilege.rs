@@ -73,11 +73,24 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 json!(it.dns.as_ref().filter(|it| it.enabled).map(|it| &it.forwarders)),
             ),
             ("spec.multicastRate", json!(it.multicast_rate)),
+            (
+                "spec.metadata.proxy",
+                json!(it.metadata.as_ref().filter(|it| it.enabled).map(|it| &it.proxy)),
+            ),
         ],
         Spec::Endpoint(it) => vec![
             ("spec.allowedHosts", json!(it.allowed_hosts)),
             ("spec.container", json!(it.container)),
             ("spec.binding", json!(it.binding)),
+            (
+                "spec.metadata.proxyHeaders",
+                json!(
+                    it.metadata
+                        .as_ref()
+                        .map(|it| &it.proxy_headers)
+                        .filter(|it| !it.is_empty())
+                ),
+            ),
         ],
         Spec::Gateway(_) => vec![("gateways", json!(spec))],
         Spec::SecurityPolicy(it) if it.protected => vec![("protected policies", json!(spec))],

@@ -83,8 +83,11 @@ pub enum Rule {
     /// The Network is neither stored nor part of the apply.
     #[error("there is no network {0} in this domain; create it first, or in the same apply")]
     NoNetwork(Label),
-    /// Subnets of two networks in a domain overlap.
-    #[error("{mine} overlaps {theirs} of network {network}")]
+    /// Two networks of a router have overlapping subnets.
+    #[error("{} of network {} overlaps {} of network {}, so one router cannot join both", .0.1, .0.0, .1.1, .1.0)]
+    JoinsOverlap((Label, Subnet), (Label, Subnet)),
+    /// Subnets of two networks overlap, and the cluster is too old for that.
+    #[error("{mine} overlaps {theirs} of network {network}; overlapping subnets need cluster version 7")]
     SubnetOverlap {
         /// The refused subnet.
         mine: Subnet,
@@ -102,9 +105,9 @@ pub enum Rule {
     RangeOutside(AddressRange),
     #[error("{0} overlaps {1}")]
     RangesOverlap(AddressRange, AddressRange),
-    /// The endpoint's binding is invalid.
+    /// A field does not agree with the object's other fields.
     #[error("{0}")]
-    Binding(String),
+    Inconsistent(String),
     /// Another network has the VNI.
     #[error("{vni} belongs to network {domain}/{network}; leave the field out and a free one is chosen")]
     VniTaken {

@@ -35,7 +35,8 @@ impl Check<'_> {
             self.refuse(index, "name", Rule::RouterMacTaken { mac, endpoint });
         }
         for rule in faults(given, after) {
-            self.refuse(index, "spec.routes", rule);
+            let is_overlap = matches!(rule, Rule::JoinsOverlap(..));
+            self.refuse(index, if is_overlap { "spec.networks" } else { "spec.routes" }, rule);
         }
     }
 
@@ -75,7 +76,10 @@ impl Check<'_> {
                 self.refuse(index, "spec.allowedAddresses", rule);
                 continue;
             }
-            let others = self.exclusive_sources.then(|| self.lookup.endpoints_of(&given.network));
+            let others = self
+                .catalogue
+                .exclusive_sources
+                .then(|| self.lookup.endpoints_of(&given.network));
             let others = others.into_iter().flatten().copied();
             let mut same = others.filter(|(other, spec)| *other != name && spec.allowed_addresses.contains(&prefix));
             let same = same.find(|(other, _)| self.is_blamed(index, (Kind::Endpoint, other)));
@@ -95,14 +99,19 @@ impl Check<'_> {
     }
 }
 
-/// Checks a router's static routes against the subnets of its networks.
+/// Checks the subnets of a router's networks against each other and against its static routes.
 fn faults(router: &RouterSpec, contents: &Contents) -> Vec<Rule> {
     let networks = router.networks.iter();
-    let subnets: Vec<(&NetworkName, Subnet)> = networks
+    let mut subnets: Vec<(&NetworkName, Subnet)> = networks
         .filter_map(|name| Some((name, contents.networks.get(name)?)))
         .flat_map(|(name, (spec, _))| spec.subnets.iter().map(move |subnet| (name, *subnet)))
         .collect();
-    let mut faults = Vec::new();
+    // A subnet sorts directly before those that it contains.
+    subnets.sort_by_key(|(_, subnet)| (subnet.net().network(), subnet.net().prefix_len()));
+    let owned = |(network, subnet): (&NetworkName, Subnet)| (network.clone(), subnet);
+    let overlaps = subnets.windows(2).filter(|pair| pair[0].1.overlaps(pair[1].1));
+    let mut faults = Vec::from_iter(overlaps.map(|pair| Rule::JoinsOverlap(owned(pair[0]), owned(pair[1]))));
+    subnets.retain(|(network, subnet)| !contents.networks[*network].0.unrouted_subnets.contains(subnet));
     for (&prefix, target) in router.routes.iter() {
         if let Some((network, _)) = subnets.iter().find(|(_, subnet)| subnet.net() == prefix.net()) {
             let network = (*network).clone();

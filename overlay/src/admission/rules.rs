@@ -8,7 +8,7 @@ use std::rc::Rc;
 use membership::id::Label;
 
 use super::BODY_MAX;
-use super::catalogue::Contents;
+use super::catalogue::{Catalogue, Contents};
 use super::holders::{AssignedAddress, Holders};
 use super::lookup::Lookup;
 use super::refusal::{Refusal, Rule};
@@ -34,7 +34,7 @@ pub(super) struct Check<'a> {
     /// The faults that changes of networks cause in each stored router.
     pub(super) router_faults: BTreeMap<&'a RouterName, Vec<String>>,
     vnis: &'a Owners,
-    pub(super) exclusive_sources: bool,
+    pub(super) catalogue: &'a Catalogue,
     pub(super) holders: &'a Holders,
     /// The index of each given object.
     pub(super) positions: BTreeMap<(Kind, &'a Label), usize>,
@@ -47,7 +47,7 @@ pub(super) fn check(
     (after, holders): (&Contents, &Holders),
     part: &[(usize, &Object)],
     vnis: &Owners,
-    exclusive_sources: bool,
+    catalogue: &Catalogue,
 ) -> Vec<Refusal> {
     let given_vnis = part.iter().rev().filter_map(|(index, it)| match &it.spec {
         Spec::Network(spec) => Some((spec.vni?, (*index, &it.name))),
@@ -61,7 +61,7 @@ pub(super) fn check(
         given_vnis: given_vnis.collect(),
         router_faults: BTreeMap::new(),
         vnis,
-        exclusive_sources,
+        catalogue,
         refusals: Vec::new(),
         holders,
         positions: part.iter().map(|(index, it)| ((it.kind(), &it.name), *index)).collect(),
@@ -114,7 +114,12 @@ impl Check<'_> {
     }
 
     fn network(&mut self, index: usize, name: &NetworkName, given: &NetworkSpec) {
-        self.overlaps(index, name, given);
+        if self.catalogue.disjoint_subnets {
+            self.overlaps(index, name, given);
+        }
+        self.subnet_lists(index, given);
+        self.dhcp_routes(index, given);
+        self.metadata_address(index, given);
         self.vni(index, name, given);
         self.router_addresses(index, name, given);
         self.allocation_ranges(index, given);
@@ -309,9 +314,8 @@ impl Check<'_> {
             return;
         };
         let bare = |addresses: &Addresses| {
-            let ipv6 = network.subnets.iter().filter(|subnet| subnet.ipv6().is_some());
-            ipv6.copied()
-                .filter(|subnet| !addresses.iter().any(|a| subnet.contains(*a)))
+            let ipv6 = network.automatic_subnets().filter(|subnet| subnet.ipv6().is_some());
+            ipv6.filter(|subnet| !addresses.iter().any(|a| subnet.contains(*a)))
                 .collect::<Vec<_>>()
         };
         let (missing, wanted) = (bare(&filled.addresses), bare(&given.addresses));

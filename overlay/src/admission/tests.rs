@@ -147,10 +147,6 @@ fn conflicts_and_missing_references_are_refused() {
             &["0 spec.network: there is no network wan in this domain; create it first, or in the same apply"],
         ),
         (
-            "{kind: Network, domain: red, name: wan, spec: {subnets: [10.1.0.0/24, 10.0.0.128/25]}}",
-            &["0 spec.subnets[1]: 10.0.0.128/25 overlaps 10.0.0.0/24 of network lan"],
-        ),
-        (
             "{kind: Endpoint, domain: red, name: db, spec: {network: lan, addresses: [10.0.0.5]}}",
             &["0 spec.addresses: 10.0.0.5 is already assigned to endpoint web"],
         ),
@@ -194,10 +190,7 @@ fn conflicts_and_missing_references_are_refused() {
         ),
         (
             "{kind: Network, domain: red, name: a, spec: {subnets: [10.1.0.0/24], vni: 7}}\n---\n{kind: Network, domain: red, name: b, spec: {subnets: [10.1.0.0/24], vni: 7}}",
-            &[
-                "1 spec.subnets[0]: 10.1.0.0/24 overlaps 10.1.0.0/24 of network a",
-                "1 spec.vni: 7 belongs to network red/a; leave the field out and a free one is chosen",
-            ],
+            &["1 spec.vni: 7 belongs to network red/a; leave the field out and a free one is chosen"],
         ),
     ];
     for (text, expected) in table {

@@ -56,7 +56,7 @@ impl Check<'_> {
         } else {
             return;
         };
-        self.refuse(index, path, Rule::Binding(why));
+        self.refuse(index, path, Rule::Inconsistent(why));
     }
 
     pub(super) fn allowed_macs(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {

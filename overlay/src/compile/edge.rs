@@ -12,7 +12,7 @@ use super::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::edge::{Balancer, Edge, EdgeEndpoint, Frontend, Gateway};
 use crate::forwarding::{Location, Route, Router};
-use crate::object::{FloatingIPSpec, Kind};
+use crate::object::{FloatingIPSpec, Kind, LoadBalancerSpec};
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::view::View;
 
@@ -33,7 +33,7 @@ pub(super) fn compile(
     let floating = floating_ips(view, &edge, report);
     edge.balancers = balancers(view, segments, &edge, &floating, report);
     if !edge.is_empty() {
-        let index = Index::new(&edge, &floating);
+        let index = Index::new(&edge, segments, &floating);
         edge.members = admitted
             .iter()
             .filter_map(|(name, it)| Some((name.clone(), index.member(view, name, it)?)))
@@ -132,7 +132,7 @@ fn balancers(
             let other = floating.get(&address).map(|(other, _)| format!("FloatingIP {other}"));
             let other = other.or_else(|| ports().find_map(|port| Some(format!("LoadBalancer {}", taken.get(&port)?))));
             match other.map_or_else(
-                || frontend(address, segments, edge),
+                || frontend(spec, address, segments, edge),
                 |other| Err(Cause::AddressConflict(address.into(), other)),
             ) {
                 Ok(frontend) => {
@@ -153,7 +153,7 @@ fn balancers(
     balancers
 }
 
-fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Frontend, Cause> {
+fn frontend(spec: &LoadBalancerSpec, address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Frontend, Cause> {
     if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pool_contains(address)) {
         return Ok(Frontend {
             address,
@@ -170,7 +170,7 @@ fn frontend(address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Fronten
     let (network, segment) = segments
         .applied
         .iter()
-        .find(|(network, _)| has_it(network))
+        .find(|(network, _)| spec.may_use(network) && has_it(network))
         .ok_or(Cause::NoSubnetOrPool(address))?;
     let scope = segment.router.as_ref().map_or_else(
         || [network.clone()].into(),
@@ -195,19 +195,22 @@ fn connected_networks(segments: &Segments, router: &RouterName) -> BTreeSet<Netw
 /// Finds the objects that refer to an endpoint.
 struct Index<'a> {
     edge: &'a Edge,
+    segments: &'a Segments,
     floating: BTreeMap<&'a EndpointName, Vec<&'a FloatingIPSpec>>,
-    floating_by_inner: BTreeMap<IpAddr, &'a FloatingIPSpec>,
+    /// By gateway and inner address.
+    floating_by_inner: BTreeMap<(&'a Label, IpAddr), &'a FloatingIPSpec>,
     listed: BTreeMap<IpAddr, Vec<(&'a Label, &'a Balancer)>>,
 }
 
 impl<'a> Index<'a> {
-    fn new(edge: &'a Edge, floating: &FloatingIPs<'a>) -> Self {
+    fn new(edge: &'a Edge, segments: &'a Segments, floating: &FloatingIPs<'a>) -> Self {
         let mut index = Self {
             edge,
+            segments,
             floating: BTreeMap::new(),
             floating_by_inner: floating
                 .values()
-                .filter_map(|(_, it)| Some((it.inner_address?, *it)))
+                .filter_map(|(_, it)| Some(((&it.gateway, it.inner_address?), *it)))
                 .collect(),
             listed: BTreeMap::new(),
         };
@@ -246,9 +249,9 @@ impl<'a> Index<'a> {
             .filter(|it| it.gateway == *gateway);
         member
             .floating
-            .extend(floating.filter_map(|it| Some((first_address(endpoint, it.address.is_ipv4())?, it.address))));
+            .extend(floating.filter_map(|it| Some((self.first_address(endpoint, it.address.is_ipv4())?, it.address))));
         for inner in &member.addresses {
-            if let Some(spec) = self.floating_by_inner.get(inner).filter(|it| it.gateway == *gateway) {
+            if let Some(spec) = self.floating_by_inner.get(&(gateway, *inner)) {
                 member.floating.entry(*inner).or_insert(spec.address);
             }
         }
@@ -265,7 +268,7 @@ impl<'a> Index<'a> {
                 .as_ref()
                 .is_some_and(|it| it.selects(endpoint.labels))
         };
-        let firsts = [true, false].map(|v4| first_address(endpoint, v4));
+        let firsts = [true, false].map(|v4| self.first_address(endpoint, v4));
         let selected = self
             .edge
             .balancers
@@ -299,8 +302,12 @@ impl<'a> Index<'a> {
         serves.dedup();
         serves
     }
-}
 
-fn first_address(endpoint: &CompiledEndpoint<'_>, v4: bool) -> Option<IpAddr> {
-    endpoint.own_addresses().find(|it| it.is_ipv4() == v4)
+    /// The endpoint's first routable address of a family.
+    fn first_address(&self, endpoint: &CompiledEndpoint<'_>, v4: bool) -> Option<IpAddr> {
+        let is_routable = |address| self.segments.subnets(endpoint.network).any(|it| it.contains(address));
+        endpoint
+            .own_addresses()
+            .find(|it| it.is_ipv4() == v4 && is_routable(*it))
+    }
 }

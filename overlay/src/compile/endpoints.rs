@@ -75,6 +75,7 @@ impl CompiledEndpoint<'_> {
                 moved: attachment.is_some_and(|it| !it.moves.is_empty()),
                 allowed_macs: self.endpoint_view.spec.allowed_macs.to_vec(),
                 any_mac: !self.endpoint_view.spec.port_security,
+                metadata: self.endpoint_view.spec.metadata.clone(),
                 ..PortOptions::default()
             },
         })
@@ -275,8 +276,8 @@ fn report_missing_addresses(view: &View, name: &EndpointName, endpoint: &Compile
     let Some(network) = view.networks.get(endpoint.network) else {
         return;
     };
-    let bare = |subnet: &&Subnet| !endpoint.addresses.keys().any(|address| subnet.contains(*address));
-    for &subnet in network.spec.subnets.iter().filter(bare) {
+    let bare = |subnet: &Subnet| !endpoint.addresses.keys().any(|address| subnet.contains(*address));
+    for subnet in network.spec.automatic_subnets().filter(bare) {
         match (subnet.ipv4(), endpoint.attachment) {
             (Some(_), Some(_)) => report.endpoint(name, &Cause::AddressPending(subnet)),
             (Some(_), None) => {}

@@ -10,6 +10,7 @@ pub mod dependencies;
 mod edge;
 mod endpoints;
 pub mod incremental;
+mod overlaps;
 pub(crate) mod policies;
 mod routers;
 pub(crate) mod ruleset;
@@ -61,8 +62,7 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
     for ((kind, name), why) in &view.unreadable {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
     }
-    let mut segments = segments::compile(view, &mut report);
-    routers::connect_networks(view, &mut segments, &mut report);
+    let segments = connected_segments(view, &mut report);
     let admitted = endpoints::compile(view, &segments, &mut report);
     let mut routers = routers::compile(view, here, &segments, &admitted, &mut report);
     let mut edge = edge::compile(view, here, &segments, &admitted, &mut report);
@@ -114,20 +114,23 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
 /// The domain's usable networks with their VNI and MTU, which are the same on every host. `members` is left empty.
 #[must_use]
 pub fn networks(view: &View) -> BTreeMap<NetworkName, Segment> {
-    let mut report = Report::default();
-    let mut segments = segments::compile(view, &mut report);
-    routers::connect_networks(view, &mut segments, &mut report);
-    segments.applied
+    connected_segments(view, &mut Report::default()).applied
 }
 
 /// All of the domain's gateways, floating IPs and load balancers, including those that this host does not need.
 #[must_use]
 pub fn edge(view: &View, here: NodeId) -> Edge {
     let mut report = Report::default();
-    let mut segments = segments::compile(view, &mut report);
-    routers::connect_networks(view, &mut segments, &mut report);
+    let segments = connected_segments(view, &mut report);
     let admitted = endpoints::compile(view, &segments, &mut report);
     edge::compile(view, here, &segments, &admitted, &mut report)
+}
+
+fn connected_segments(view: &View, report: &mut Report) -> Segments {
+    let mut segments = segments::compile(view, report);
+    routers::connect_networks(view, &mut segments, report);
+    overlaps::separate(view, &mut segments, report);
+    segments
 }
 
 fn ports(

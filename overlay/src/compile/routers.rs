@@ -142,7 +142,7 @@ impl RouterBuilder<'_> {
         let named = seen.spec.networks.iter();
         let subnets = named.flat_map(|network| {
             let network = self.view.networks.get(network);
-            network.into_iter().flat_map(|network| network.spec.subnets.iter())
+            network.into_iter().flat_map(|network| network.spec.routed_subnets())
         });
         let apart = |net: &IpNet| !connected.keys().any(|connected| connected.contains(net));
         subnets.map(|subnet| subnet.net()).filter(apart).collect()

@@ -20,14 +20,14 @@ const LISTED_HOSTS_MAX: usize = 5;
 #[derive(Debug)]
 pub(super) struct Segments {
     pub(super) applied: BTreeMap<NetworkName, Segment>,
-    /// Each network's routable subnets.
-    subnets: BTreeMap<NetworkName, Vec<Subnet>>,
+    /// Each network's subnets that have a router address, and overlap no older network of the same router.
+    pub(super) routable: BTreeMap<NetworkName, Vec<Subnet>>,
 }
 
 impl Segments {
-    /// The subnets of a network that do not overlap an older network's.
+    /// The routable subnets of a network.
     pub(super) fn subnets(&self, network: &NetworkName) -> impl Iterator<Item = Subnet> + '_ {
-        self.subnets.get(network).into_iter().flatten().copied()
+        self.routable.get(network).into_iter().flatten().copied()
     }
 
     /// The `routerAddresses` of an applied network.
@@ -50,15 +50,8 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
     by_age.sort_by_key(|(name, network)| (network.stamp, *name));
     let mut numbers: BTreeMap<Vni, &NetworkName> = BTreeMap::new();
     let (mut segments, mut subnets) = (BTreeMap::new(), BTreeMap::new());
-    let overlapping = overlapping_networks(view);
-    let mut older = Vec::new();
     for (name, network) in &by_age {
-        let mut routable = network.spec.subnets.to_vec();
-        if overlapping.contains(name) {
-            routable = routable_subnets(name, network, &older, report);
-            older.push((*name, *network));
-        }
-        subnets.insert((*name).clone(), routable);
+        subnets.insert((*name).clone(), network.spec.routed_subnets().collect());
         match resolve_vni(view, network, &numbers) {
             Ok(vni) => {
                 numbers.insert(vni, name);
@@ -70,7 +63,10 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
                     router: None,
                     flood: network.spec.unknown_unicast == UnknownUnicast::Flood,
                     members: BTreeSet::new(),
+                    conntrack_zone: 0,
                     services: Arc::new(Services {
+                        unrouted_subnets: network.spec.unrouted_subnets.to_vec(),
+                        metadata: network.spec.metadata.as_deref().filter(|it| it.enabled).cloned(),
                         subnets: network.spec.subnets.to_vec(),
                         router_addresses: network.spec.router_addresses.to_vec(),
                         dhcp: network.spec.dhcp.as_deref().filter(|dhcp| dhcp.enabled).cloned(),
@@ -85,7 +81,7 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
     }
     Segments {
         applied: segments,
-        subnets,
+        routable: subnets,
     }
 }
 
@@ -107,50 +103,6 @@ fn resolve_vni(view: &View, network: &NetworkView, numbers: &BTreeMap<Vni, &Netw
         }),
         None => Ok(vni),
     }
-}
-
-/// The networks with a subnet that overlaps another. Only concurrent writes create them.
-fn overlapping_networks(view: &View) -> BTreeSet<&NetworkName> {
-    let all = view
-        .networks
-        .iter()
-        .flat_map(|(name, it)| it.spec.subnets.iter().map(move |subnet| (*subnet, name)));
-    let mut all = Vec::from_iter(all);
-    // A subnet sorts directly before those that it contains.
-    all.sort_by_key(|(subnet, _)| (subnet.net().network(), subnet.net().prefix_len()));
-    let (mut overlapping, mut outer) = (BTreeSet::new(), None::<(Subnet, &NetworkName)>);
-    for (subnet, name) in all {
-        match outer {
-            Some((other, owner)) if other.overlaps(subnet) => overlapping.extend([owner, name]),
-            _ => outer = Some((subnet, name)),
-        }
-    }
-    overlapping
-}
-
-/// The subnets that overlap no older network. An overlapping subnet is not routable, but switching within it still
-/// works.
-fn routable_subnets(
-    name: &NetworkName,
-    network: &NetworkView,
-    older: &[(&NetworkName, &NetworkView)],
-    report: &mut Report,
-) -> Vec<Subnet> {
-    let mut apart = network.spec.subnets.to_vec();
-    for (other_name, other) in older {
-        for &mine in network.spec.subnets.iter() {
-            if let Some(&theirs) = other.spec.subnets.iter().find(|theirs| theirs.overlaps(mine)) {
-                let cause = Cause::SubnetOverlap {
-                    mine,
-                    other: theirs,
-                    network: (*other_name).clone(),
-                };
-                report.network(name, &cause);
-                apart.retain(|subnet| *subnet != mine);
-            }
-        }
-    }
-    apart
 }
 
 fn check_mtu(view: &View, name: &NetworkName, mtu: Mtu, report: &mut Report) {

@@ -1,7 +1,9 @@
-//! The addresses at which DHCP and DNS answer, and the names that DNS resolves.
+//! The addresses at which DHCP, DNS and the metadata service answer, and the names that DNS resolves.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 use super::endpoints::CompiledEndpoint;
 use crate::forwarding::Route;
@@ -25,7 +27,8 @@ pub(super) fn add_addresses(
             .filter(|it| it.network.as_ref() == Some(network))
             .map(|it| it.address)
             .collect();
-        if segment.services.dhcp.is_none() && segment.services.dns.is_none() && balanced.is_empty() {
+        let services = &segment.services;
+        if services.dhcp.is_none() && services.dns.is_none() && services.metadata.is_none() && balanced.is_empty() {
             continue;
         }
         let mut names = (0_u32..).filter_map(|attempt| format!("services-{}-{attempt}", segment.vni).parse().ok());
@@ -42,20 +45,19 @@ pub(super) fn add_addresses(
             routes: BTreeMap::new(),
         });
         let addresses = router.addresses.entry(network.clone()).or_default();
+        // The router also answers for load balancers, and routes their packets back into the network.
+        let own = services.subnets.iter().map(|it| services.address(*it));
+        let others = services.metadata_addresses().iter().chain(&balanced).copied();
         addresses.extend(
-            segment
-                .services
-                .subnets
-                .iter()
-                .map(|subnet| (segment.services.router_address(*subnet), subnet.net().prefix_len())),
+            own.chain(others)
+                .chain([SERVICE_LINK_LOCAL.into()])
+                .map(|it| (it, IpNet::from(it).prefix_len())),
         );
-        addresses.insert(SERVICE_LINK_LOCAL.into(), 128);
-        // The router answers for load balancers, and routes their packets back into the network.
-        addresses.extend(
-            balanced
-                .iter()
-                .map(|address| (*address, ipnet::IpNet::from(*address).prefix_len())),
-        );
+        let routed = services
+            .subnets
+            .iter()
+            .filter(|it| !services.unrouted_subnets.contains(it));
+        addresses.extend(routed.map(|it| (services.address(*it), it.net().prefix_len())));
         if segment.router.is_none() && !balanced.is_empty() {
             router.routes.extend(
                 segment

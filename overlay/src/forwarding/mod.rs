@@ -120,7 +120,10 @@ pub struct Segment {
     pub flood: bool,
     /// The remote hosts with an FDB entry in the segment. BUM frames are replicated to them.
     pub members: BTreeSet<NodeId>,
-    /// DHCP, DNS and rate limits.
+    /// Separates the connections of networks with overlapping subnets. It is 0 or a VNI, and is the same for all
+    /// networks of a router and on all hosts.
+    pub conntrack_zone: u32,
+    /// DHCP, DNS, metadata and rate limits.
     pub services: Arc<Services>,
 }
 
@@ -135,6 +138,14 @@ pub struct Router {
     pub addresses: BTreeMap<NetworkName, BTreeMap<IpAddr, u8>>,
     /// The routing table, including connected subnets. The longest prefix wins.
     pub routes: BTreeMap<IpNet, Route>,
+}
+
+impl Router {
+    /// The router addresses of a network's subnets, in order. It omits the addresses of services and load balancers.
+    pub fn subnet_addresses(&self, network: &NetworkName) -> impl Iterator<Item = IpAddr> + use<'_> {
+        let all = self.addresses.get(network).into_iter().flatten();
+        all.filter_map(|(address, length)| (*length < IpNet::from(*address).prefix_len()).then_some(*address))
+    }
 }
 
 /// The target of a route.

@@ -1,7 +1,7 @@
 //! The parts of [`super::Forwarding`] for DHCP, DNS, migration and shared addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chain::PortChains;
 use super::{FdbEntry, Forwarding};
+use crate::object::kinds::metadata::{InstanceMetadata, MetadataService};
 use crate::object::kinds::network::PacketRate;
 use crate::object::kinds::services::{Dhcp, Dns, DnsName, Record};
 use crate::types::name::{EndpointName, Mac, Vni};
@@ -16,27 +17,42 @@ use crate::types::subnet::Subnet;
 
 /// The source of router advertisements and DHCPv6 replies on every host.
 pub const SERVICE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+/// Where DHCP and DNS answer in an unrouted IPv4 subnet. RFC 3927 keeps hosts from choosing it.
+const SERVICE_LINK_LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 255, 1);
 
 /// The services of a segment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Services {
-    /// The segment's subnets. DHCP and DNS answer at the router address of each.
     pub subnets: Vec<Subnet>,
+    /// The subnets without a router address.
+    pub unrouted_subnets: Vec<Subnet>,
     /// The router addresses that replace a subnet's default.
     pub router_addresses: Vec<IpAddr>,
     /// Set if enabled.
     pub dhcp: Option<Dhcp>,
     /// Set if enabled.
     pub dns: Option<Dns>,
+    /// Set if enabled.
+    pub metadata: Option<MetadataService>,
     /// The limit on each endpoint's BUM frames, unless it is the default.
     pub multicast_rate: Option<PacketRate>,
 }
 
 impl Services {
-    /// The router's address in one of the subnets.
+    /// Where DHCP and DNS answer in one of the subnets: at its router address, or else at a link-local one.
     #[must_use]
-    pub fn router_address(&self, subnet: Subnet) -> IpAddr {
-        subnet.router_address_among(&self.router_addresses)
+    pub fn address(&self, subnet: Subnet) -> IpAddr {
+        match (self.unrouted_subnets.contains(&subnet), subnet.net()) {
+            (false, _) => subnet.router_address_among(&self.router_addresses),
+            (true, IpNet::V4(_)) => SERVICE_LINK_LOCAL_V4.into(),
+            (true, IpNet::V6(_)) => SERVICE_LINK_LOCAL.into(),
+        }
+    }
+
+    /// The addresses of the metadata service, if it is enabled.
+    #[must_use]
+    pub fn metadata_addresses(&self) -> &[IpAddr] {
+        self.metadata.as_ref().map_or(&[], MetadataService::addresses)
     }
 }
 
@@ -49,7 +65,7 @@ pub struct Zone {
     pub aliases: BTreeMap<EndpointName, Vec<DnsName>>,
 }
 
-/// A port's routes, migration state, MAC permissions and chains.
+/// A port's routes, migration state, MAC permissions, chains and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortOptions {
     /// The prefixes reachable through the network's router, except default routes.
@@ -65,6 +81,7 @@ pub struct PortOptions {
     /// Whether the endpoint may use any unassigned MAC address.
     pub any_mac: bool,
     pub chains: PortChains,
+    pub metadata: Option<Box<InstanceMetadata>>,
 }
 
 impl PortOptions {
@@ -78,7 +95,7 @@ impl PortOptions {
 /// A conntrack entry, as transferred when its endpoint migrates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrackedConnection {
-    /// Initiator, responder, protocol, and the initiator's port << 16 | the responder's.
+    /// Initiator, responder, conntrack zone << 8 | protocol, and the initiator's port << 16 | the responder's.
     pub tuple: (IpAddr, IpAddr, u32, u32),
     /// The datapath's numeric conntrack state.
     pub state: u32,

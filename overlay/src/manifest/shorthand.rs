@@ -27,7 +27,7 @@ impl Content {
     fn of(field: &str) -> Self {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
-            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" => Self::Address,
+            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" => Self::Address,
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
             | "in" | "out" => Self::Reference,
@@ -195,7 +195,10 @@ fn mac(text: &str) -> Option<String> {
 
 /// Expands one list item, such as a range or a comma-separated string, into the items that it stands for.
 pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
-    let Some(text) = item.text().filter(|_| !matches!(field, "" | "config" | "default")) else {
+    let Some(text) = item
+        .text()
+        .filter(|_| !matches!(field, "" | "config" | "default" | "sshKeys"))
+    else {
         let rules = matches!(field, "ingress" | "egress").then(|| echo_rules(item).or_else(|| protocol_rules(item)));
         let rules = rules.flatten();
         return Ok(rules.unwrap_or_else(|| vec![item.clone()]));

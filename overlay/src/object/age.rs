@@ -131,6 +131,9 @@ mod tests {
             multicast_rate: None,
             router_addresses: Default::default(),
             allocation_ranges: Default::default(),
+            allocate_addresses: true,
+            unrouted_subnets: Default::default(),
+            metadata: None,
             owner: None,
         });
         let later = Stamp { millis: 9, logical: 0 };

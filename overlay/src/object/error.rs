@@ -35,7 +35,7 @@ pub enum SpecError {
     /// An invalid health check interval.
     #[error("expected a duration from 200ms to 1h, not {0:?}")]
     Interval(String),
-    #[error("a network needs at least one subnet")]
+    #[error("a network needs at least one subnet, unless it has `allocateAddresses: false`")]
     NoSubnet,
     /// Two subnets of the same network overlap.
     #[error("{0} and {1} overlap")]

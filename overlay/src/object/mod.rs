@@ -30,6 +30,7 @@ pub use self::kinds::floating_ip::FloatingIPSpec;
 pub use self::kinds::function::FunctionSpec;
 pub use self::kinds::gateway::{self, GatewaySpec};
 pub use self::kinds::load_balancer::{self, LoadBalancerSpec};
+pub use self::kinds::metadata;
 pub use self::kinds::network::NetworkSpec;
 pub use self::kinds::policy::SecurityPolicySpec;
 pub use self::kinds::router::RouterSpec;

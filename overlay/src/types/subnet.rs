@@ -74,7 +74,7 @@ impl Subnet {
     /// The router address in a network that has these `routerAddresses`.
     #[must_use]
     pub fn router_address_among(self, chosen: &[IpAddr]) -> IpAddr {
-        let own = chosen.iter().copied().find(|it| self.check_host_address(*it).is_ok());
+        let own = chosen.iter().copied().find(|it| self.check_router_address(*it).is_ok());
         own.unwrap_or_else(|| self.router_address())
     }
 
@@ -101,7 +101,15 @@ impl Subnet {
         }
     }
 
-    /// Checks that a workload or the router can have the address.
+    /// Checks that the router can have the address. That includes the IPv6 Subnet-Router anycast address.
+    pub(crate) fn check_router_address(self, address: IpAddr) -> Result<(), Unusable> {
+        match self.check_host_address(address) {
+            Err(Unusable::Network) if address.is_ipv6() => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Checks that a workload can have the address, unless the router has it.
     pub(crate) fn check_host_address(self, address: IpAddr) -> Result<(), Unusable> {
         if !self.contains(address) {
             Err(Unusable::Outside)

@@ -379,7 +379,7 @@ impl View {
         let Some(network) = self.networks.get(&seen.spec.network) else {
             return Vec::new();
         };
-        let subnets = network.spec.subnets.iter().filter_map(|subnet| subnet.ipv4());
+        let subnets = network.spec.automatic_subnets().filter_map(Subnet::ipv4);
         subnets
             .filter(|net| !seen.addresses().any(|a| ipnet::IpNet::V4(*net).contains(&a)))
             .collect()
@@ -408,8 +408,8 @@ impl View {
             .networks
             .get(network)
             .into_iter()
-            .flat_map(|it| it.spec.subnets.iter());
-        let subnets = subnets.filter_map(|subnet| subnet.ipv4());
+            .flat_map(|it| it.spec.automatic_subnets());
+        let subnets = subnets.filter_map(Subnet::ipv4);
         subnets
             .filter(|subnet| {
                 self.free_addresses(Some(network), network, *subnet, &[])

@@ -31,6 +31,8 @@ pub struct Standby {
 /// gone, even after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Bound {
+    /// The host has programmed the port, and has given the other hosts time to apply the attachment.
+    pub is_ready: bool,
     /// Why the last attempt to attach the endpoint failed.
     pub error: Option<String>,
 }

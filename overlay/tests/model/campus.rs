@@ -131,6 +131,7 @@ fn forwarding(here: &str) -> Forwarding {
         router: Some(label("core")),
         flood: false,
         members: BTreeSet::new(),
+        conntrack_zone: 0,
         services: Default::default(),
     };
     let mut forwarding = Forwarding {

@@ -13,6 +13,7 @@ mod floating;
 mod masquerade;
 mod modes;
 mod observe;
+mod overlaps;
 mod path;
 mod reject;
 mod related;
@@ -37,6 +38,7 @@ pub(crate) fn gateways() -> ExitCode {
         modes::steps(),
         related::steps(),
         safety::steps(),
+        overlaps::steps(),
     ];
     on(
         "gateways",

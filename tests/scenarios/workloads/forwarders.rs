@@ -41,8 +41,8 @@ const QUERIES: [&str; 15] = [
     "+noedns +tcp www.test",
 ];
 
-/// Gives the underlay's namespace an address for a forwarder.
-fn underlay(lab: &Lab, address: &str) -> Result<String> {
+/// Gives the underlay's namespace an address for a server.
+pub(super) fn underlay(lab: &Lab, address: &str) -> Result<String> {
     let netns = lab.netns("underlay");
     run(command(&netns, "ip").args(["address", "add", &format!("{address}/24"), "dev", "br0"]))?;
     Ok(netns)

@@ -12,6 +12,7 @@ mod dns;
 mod forwarders;
 mod fragments;
 mod limits;
+mod metadata;
 mod moves;
 mod multicast;
 mod next_hops;
@@ -41,6 +42,7 @@ pub(crate) fn services() -> ExitCode {
         addressing::steps(),
         dns::steps(),
         forwarders::steps(),
+        metadata::steps(),
         related::steps(),
         taps::steps(),
         limits::steps(),

@@ -9,7 +9,7 @@ layouts! {
         domain: u32,
         /// Source port << 16 | destination port, host order; ICMP echo: the identifier twice.
         ports: u32,
-        /// Protocol.
+        /// `Segment::zone` | the IP protocol.
         protocol: u32,
         /// The initiator.
         source: Address,
@@ -72,5 +72,24 @@ layouts! {
         tokens: u64,
         /// The time of the last refill, in nanoseconds of the coarse monotonic clock.
         filled: u64,
+    }
+}
+
+/// The bit position of the conntrack zone in `ConnectionKey::protocol`.
+pub const ZONE_SHIFT: u32 = 8;
+
+impl ConnectionKey {
+    /// The IP protocol.
+    #[inline(always)]
+    #[must_use]
+    pub const fn ip_protocol(&self) -> u32 {
+        self.protocol & ((1 << ZONE_SHIFT) - 1)
+    }
+
+    /// As `Segment::zone`.
+    #[inline(always)]
+    #[must_use]
+    pub const fn zone(&self) -> u32 {
+        self.protocol ^ self.ip_protocol()
     }
 }

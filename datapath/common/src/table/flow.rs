@@ -50,6 +50,10 @@ layouts! {
         seal: [u32; 2],
         /// Zero.
         zero: u32,
+        /// `Segment::zone`. It is not covered by the checksum, so it must be read before that is checked.
+        zone: u32,
+        /// Zero.
+        padding: u32,
         /// The traffic in this direction. Not covered by the checksum, and not updated atomically.
         count: Count,
         /// Read, and covered by the checksum, only with `FLOW_EDGE` or `FLOW_STEPS`.

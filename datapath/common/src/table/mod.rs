@@ -7,7 +7,7 @@ mod policy;
 mod route;
 mod switch;
 
-pub use conntrack::{Bucket, Connection, ConnectionKey, FragmentKey, FragmentState, LimitKey};
+pub use conntrack::{Bucket, Connection, ConnectionKey, FragmentKey, FragmentState, LimitKey, ZONE_SHIFT};
 pub use flow::{
     Actions, DOMAIN_SLOTS, FLOW_CHAIN_SHIFT, FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_FLOOD, FLOW_GENEVE, FLOW_MAY_BE_CLEAR,
     FLOW_MEGAFLOW, FLOW_NAMESPACE, FLOW_REPLY, FLOW_ROUTED, FLOW_STEPS, FLOW_TUNNEL, FLOW_UNENCRYPTED, Flow, FlowKey,
@@ -28,8 +28,8 @@ pub use switch::{
     FLOOD_PEER, FLOOD_PORT, FloodTarget, HERE, NEIGHBOUR_LEARNED, NEIGHBOUR_ROUTER, NEIGHBOUR_SCOPE_SHIFT,
     NEIGHBOUR_SERVICE, NEIGHBOUR_SHARED, Neighbour, NeighbourKey, PORT_APPLIANCE, PORT_MIRROR, PORT_MORE_MACS,
     PORT_MOVED, PORT_NAMESPACE, PORT_STANDBY, Port, PrefixKey, ROUTER, SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_ENCRYPTED,
-    SEGMENT_ENCRYPTED_ONLY, SEGMENT_FLOOD, SEGMENT_GENEVE, SEGMENT_NAT, SEGMENT_RATE_SHIFT, STATION_SECONDARY,
-    STATION_SERVER, STATION_SHARES, Segment, Station, StationKey, peer_mac, sharer_family,
+    SEGMENT_ENCRYPTED_ONLY, SEGMENT_FLOOD, SEGMENT_GENEVE, SEGMENT_METADATA, SEGMENT_NAT, SEGMENT_RATE_SHIFT,
+    STATION_SECONDARY, STATION_SERVER, STATION_SHARES, Segment, Station, StationKey, peer_mac, sharer_family,
 };
 
 /// An IPv6 address, or an IPv4 address mapped into one, in network order.

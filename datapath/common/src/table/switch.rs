@@ -97,6 +97,8 @@ layouts! {
         flood: u32,
         /// The number of those receivers.
         flood_targets: u32,
+        /// Its conntrack zone, shifted by `ZONE_SHIFT`.
+        zone: u32,
     }
 
     /// Value of `FLOODS` (key: `MemberKey`): a receiver of a segment's BUM frames. The set also contains the sender.
@@ -164,6 +166,8 @@ pub const SEGMENT_NAT: u32 = 16;
 pub const SEGMENT_ENCRYPTED: u32 = 32;
 /// The domain requires encryption.
 pub const SEGMENT_ENCRYPTED_ONLY: u32 = 64;
+/// The daemon answers HTTP at the router's addresses.
+pub const SEGMENT_METADATA: u32 = 128;
 /// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
 

@@ -237,3 +237,12 @@ pub fn port_with_mac(mac: [u8; 6]) -> Option<&'static Port> {
     port.mac = mac;
     Some(port)
 }
+
+/// The conntrack zone of a segment. Unlike [`segment`], it does not replace this CPU's copy.
+#[inline(always)]
+pub fn segment_zone(vni: u32) -> Option<u32> {
+    // SAFETY: one word of the kernel's entry.
+    SEGMENTS
+        .get_ptr(&vni)
+        .map(|it| unsafe { ptr::read_volatile(&raw const (*it).zone) })
+}

@@ -227,7 +227,7 @@ impl Walk {
         self.parsed = false;
         self.quotes = false;
         self.leg.then = leg::DELIVER;
-        self.flow.flags = 0;
+        (self.flow.flags, self.flow.zone) = (0, 0);
         self.flow.told = tick();
         const { assert!(offset_of!(Self, flow.outer) % 4 == 0 && offset_of!(Self, gateway) % 4 == 0) };
         // SAFETY: at multiples of four bytes, as asserted.

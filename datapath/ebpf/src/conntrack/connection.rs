@@ -30,7 +30,7 @@ pub fn name(walk: &mut Walk) {
     walk.tuple = ConnectionKey {
         domain: walk.owner.domain,
         ports,
-        protocol: key.protocol,
+        protocol: walk.flow.zone | key.protocol,
         source: key.source,
         destination: key.destination,
     };
@@ -230,7 +230,7 @@ pub fn tell(walk: &mut Walk, v4: bool, flags: u32) -> bool {
     *tuple = ConnectionKey {
         domain: flow.domain,
         ports: if icmp { echo(key.ports) } else { key.ports },
-        protocol: key.protocol,
+        protocol: flow.zone | key.protocol,
         source: key.source,
         destination: key.destination,
     };

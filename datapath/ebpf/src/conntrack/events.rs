@@ -61,7 +61,7 @@ extern "C" fn log_transition(next: u32) -> u32 {
     let is_closed = |state| state == State::Closed as u32 || state == State::Reset as u32;
     let before = walk.tracked.state;
     let closes = is_closed(next) && !is_closed(before);
-    let opens = next != before && (walk.tracked.tftp || next == State::first(walk.tuple.protocol) as u32);
+    let opens = next != before && (walk.tracked.tftp || next == State::first(walk.tuple.ip_protocol()) as u32);
     if !closes && !opens || walk.tuple.domain == HOST_DOMAIN {
         return 0;
     }

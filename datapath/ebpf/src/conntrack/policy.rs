@@ -74,7 +74,7 @@ unsafe extern "C" fn ask_rules(walk: *mut Walk, port: u32, asked: u32) -> u32 {
     walk.evaluation.matches.sets = [domain.egress, domain.ingress];
     walk.quota = domain.connections;
     walk.evaluation.v4 = walk.ip.v4();
-    walk.evaluation.protocol = walk.tuple.protocol;
+    walk.evaluation.protocol = walk.tuple.ip_protocol();
     walk.evaluation.port = port;
     walk.evaluation.length = walk.ip.end.saturating_sub(walk.ip.start);
     let mut verdict = ALLOWED;

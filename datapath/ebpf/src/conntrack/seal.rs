@@ -40,6 +40,8 @@ const _: () = assert!((ACTIONS + FLOW_ACTIONS) * size_of::<u64>() == size_of::<F
 pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: u32) -> bool {
     let Some(factors) = SECRETS.get(0) else { return false };
     let mut sum = name(key, ifindex, factors);
+    // SAFETY: a word of both. If the entry has become another flow's by now, the sum is wrong.
+    unsafe { ptr::write_volatile(&raw mut (*copy).zone, ptr::read_volatile(&raw const (*entry).zone)) };
     let (from, to): (*const u64, *mut u64) = (entry.cast(), copy.cast());
     for index in 0..FLOW_SAID {
         // SAFETY: within both; volatile, so that each word is read once, and is the one that is summed up.

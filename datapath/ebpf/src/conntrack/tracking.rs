@@ -53,7 +53,7 @@ pub fn lookup(walk: &mut Walk) {
     }
     reverse(&mut walk.tuple);
     if found(walk) {
-        let syn = walk.tuple.protocol == protocol::TCP.into() && walk.ip.tcp & (SYN | ACK) == SYN;
+        let syn = walk.tuple.ip_protocol() == protocol::TCP.into() && walk.ip.tcp & (SYN | ACK) == SYN;
         if !(syn && (walk.tracked.state == State::Closed as u32 || walk.tracked.state == State::Reset as u32)) {
             walk.tracked.reply = true;
             return;
@@ -84,7 +84,8 @@ fn found(walk: &mut Walk) -> bool {
 #[inline(always)]
 fn record(walk: &mut Walk) -> bool {
     // Only ICMP errors may use the entry that a rejected datagram has left.
-    let is_rejected = |it: &Connection| it.state == State::Closed as u32 && walk.tuple.protocol != protocol::TCP.into();
+    let is_rejected =
+        |it: &Connection| it.state == State::Closed as u32 && walk.tuple.ip_protocol() != protocol::TCP.into();
     let Some(entry) = entry::said().filter(|it| !is_rejected(it)) else {
         return false;
     };
@@ -173,7 +174,7 @@ fn resumes(walk: &Walk) -> bool {
     walk.moved
         && !walk.nat.stateful
         && walk.tracked.state == NO_STATE
-        && walk.tuple.protocol == protocol::TCP.into()
+        && walk.tuple.ip_protocol() == protocol::TCP.into()
         && (walk.ip.is(IP_LATER) || walk.ip.tcp & (SYN | ACK) != SYN)
 }
 
@@ -193,7 +194,7 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
         // A non-first fragment has no TCP flags.
         Some(state) => state.step(if walk.ip.is(IP_LATER) { 0 } else { walk.ip.tcp }, reply),
         None if walk.tracked.tftp => State::Tftp,
-        None => State::first(walk.tuple.protocol),
+        None => State::first(walk.tuple.ip_protocol()),
     };
     events::transition(next);
     walk.cache &= next.settled(reply);
@@ -247,7 +248,7 @@ fn ends(reply: bool, tunnel: bool, here: bool) -> Ends {
 /// The destination port of the initiator's packets; for ICMP, type << 8 | code.
 #[inline(always)]
 fn rule_port(walk: &Walk, open: bool) -> u32 {
-    match (is_icmp(walk.tuple.protocol, walk.ip.v4()), open) {
+    match (is_icmp(walk.tuple.ip_protocol(), walk.ip.v4()), open) {
         (false, _) if walk.tracked.tftp || walk.tracked.state == State::Tftp as u32 => TFTP_PORT,
         (false, _) => walk.tuple.ports & 0xffff,
         (true, false) => walk.ip.icmp,

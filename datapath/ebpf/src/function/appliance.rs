@@ -160,7 +160,7 @@ pub fn resume(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Resu
 fn as_quoted(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     related::parse(packet, walk).map_err(|_| Reason::ChainTransit)?;
     copy(&mut walk.key.source, &walk.request.source);
-    (walk.key.protocol, walk.key.ports) = (walk.request.protocol, walk.request.ports);
+    (walk.key.protocol, walk.key.ports) = (walk.request.ip_protocol(), walk.request.ports);
     Ok(())
 }
 

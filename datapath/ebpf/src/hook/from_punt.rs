@@ -82,6 +82,6 @@ fn segment(walk: &mut Walk, header: &PuntHeader) -> Result<&'static Segment, Rea
     walk.key.ingress = header.vni | FLOW_TUNNEL;
     walk.flow.domain = segment.domain;
     walk.flow.vni = header.vni;
-    walk.flow.mtu = segment.mtu;
+    (walk.flow.mtu, walk.flow.zone) = (segment.mtu, segment.zone);
     Ok(segment)
 }

@@ -1,12 +1,13 @@
-//! Punts to the daemon's own services: DHCP, DNS, migration and address learning. Policy does not apply to them.
+//! Punts to the daemon's own services: DHCP, DNS, metadata, migration and address learning. Policy does not apply to them.
 
 use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_METADATA, KIND_NEW_MAC, KIND_STANDBY,
+    KIND_UNRESOLVED,
 };
 use datapath_common::{
     Address, HERE, LIMIT_DNS, LIMIT_HEALTH, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED,
     NEIGHBOUR_ROUTER, NEIGHBOUR_SERVICE, NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason,
-    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
+    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_METADATA, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
 };
 
 use super::punt;
@@ -20,6 +21,7 @@ use crate::conntrack::limit;
 use crate::parse::icmp;
 
 const DNS_PORT: u32 = 53;
+const HTTP_PORT: u32 = 80;
 const DHCP4_PORT: u32 = 67;
 const DHCP6_PORT: u32 = 547;
 
@@ -54,10 +56,10 @@ pub fn check_mac(
     Err(Reason::SourceMac)
 }
 
-/// The `KIND_*` of a DHCP or DNS request or of a reply to a health check.
+/// The `KIND_*` of a DHCP, DNS or metadata request or of a reply to a health check.
 #[inline(always)]
 pub fn kind(walk: &Walk, port: &Port, segment: &Segment) -> Result<Option<u32>, Reason> {
-    if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS | SEGMENT_NAT) == 0 || walk.ip.is(IP_FRAGMENT) {
+    if segment.flags & (SEGMENT_DHCP | SEGMENT_DNS | SEGMENT_METADATA | SEGMENT_NAT) == 0 || walk.ip.is(IP_FRAGMENT) {
         return Ok(None);
     }
     let (udp, to) = (walk.key.protocol == protocol::UDP.into(), walk.key.ports & 0xffff);
@@ -83,6 +85,13 @@ pub fn kind(walk: &Walk, port: &Port, segment: &Segment) -> Result<Option<u32>, 
         && is_service(walk)
     {
         KIND_HEALTH
+    // The daemon checks the source.
+    } else if segment.flags & SEGMENT_METADATA != 0
+        && walk.key.protocol == protocol::TCP.into()
+        && to == HTTP_PORT
+        && is_service(walk)
+    {
+        KIND_METADATA
     } else {
         return Ok(None);
     };
@@ -137,7 +146,7 @@ fn shared(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
 fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
     let limit = match kind {
         KIND_DHCP => LIMIT_PUNT,
-        KIND_DNS => LIMIT_DNS,
+        KIND_DNS | KIND_METADATA => LIMIT_DNS,
         KIND_HEALTH => LIMIT_HEALTH,
         KIND_UNRESOLVED => LIMIT_RESOLVE,
         _ => LIMIT_LEARN,

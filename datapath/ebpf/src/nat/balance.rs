@@ -15,7 +15,7 @@ use crate::base::{address, entry};
 #[inline(never)]
 pub fn service(walk: &mut Walk) -> Option<&'static Service> {
     let nat = &mut walk.nat;
-    nat.table_key.number = nat.subject.protocol << 16 | nat.subject.ports & 0xffff;
+    nat.table_key.number = nat.subject.ip_protocol() << 16 | nat.subject.ports & 0xffff;
     copy(&mut nat.table_key.address, &nat.subject.destination);
     entry::service(&nat.table_key)
 }
@@ -40,7 +40,7 @@ pub fn choose(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
 /// Chooses for an external connection. A UDP flow keeps its backend. Releases up to 0.2 also left choices for TCP.
 #[inline(never)]
 pub fn choose_sticky(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
-    let tcp = walk.nat.subject.protocol == protocol::TCP.into();
+    let tcp = walk.nat.subject.ip_protocol() == protocol::TCP.into();
     if !walk.is_syn()
         && let Some(choice) = entry::choice(&walk.nat.subject)
         && (tcp || elapsed(choice.seen, walk.now) < State::TwoWay.timeout())

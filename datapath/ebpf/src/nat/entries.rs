@@ -38,7 +38,9 @@ pub fn find(walk: &mut Walk) -> Found {
     if !valid {
         return Found::Stale;
     }
-    (tuple.domain, tuple.protocol, tuple.ports) = (nat.entry.domain, nat.key.protocol, nat.entry.real_ports);
+    (tuple.domain, tuple.ports) = (nat.entry.domain, nat.entry.real_ports);
+    // In mode `host`, only one of the keys has the zone.
+    tuple.protocol = nat.key.protocol | nat.entry.opposite.protocol;
     copy(&mut tuple.source, &nat.key.source);
     copy(&mut tuple.destination, &nat.entry.opposite.source);
     if nat.entry.flags & TRANSLATION_REPLY != 0 {

@@ -193,7 +193,7 @@ fn to_port_owner(walk: &mut Walk, external: &External) -> Result<(), Reason> {
 
 #[inline(always)]
 fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
-    if walk.nat.subject.protocol == protocol::TCP.into() && !walk.is_syn() {
+    if walk.nat.subject.ip_protocol() == protocol::TCP.into() && !walk.is_syn() {
         return to_open_connection(walk, segment);
     }
     let service = balance::service(walk).ok_or(Reason::NoTranslation)?;

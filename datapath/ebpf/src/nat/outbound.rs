@@ -94,9 +94,12 @@ fn is_for_tunnel(walk: &Walk) -> bool {
 }
 
 /// Whether an inner address leaves untranslated.
-#[inline(always)]
+#[inline(never)]
 pub fn is_routed(walk: &Walk, address: &Address) -> bool {
-    external(address, walk.ip.v4()).is_some_and(|it| it.kind == EXTERNAL_ROUTED && it.domain == walk.owner.domain)
+    external(address, walk.ip.v4())
+        .filter(|it| it.kind == EXTERNAL_ROUTED && it.domain == walk.owner.domain)
+        .and_then(|it| entry::segment_zone(it.vni))
+        == Some(walk.flow.zone)
 }
 
 #[inline(always)]
@@ -104,7 +107,7 @@ fn choose_source(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
     if is_routed(walk, &walk.nat.subject.source) {
         return Ok(());
     }
-    walk.nat.table_key.number = 0;
+    walk.nat.table_key.number = walk.source_vni;
     copy(&mut walk.nat.table_key.address, &walk.nat.subject.source);
     if let Some(floating) = entry::floating(&walk.nat.table_key) {
         copy(&mut walk.nat.leaves.source, floating);

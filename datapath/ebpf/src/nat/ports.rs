@@ -128,7 +128,7 @@ fn socket_key(walk: &mut Walk) -> bool {
     copy(&mut walk.nat.key, &walk.nat.subject);
     walk.nat.key.ports &= !0xffff;
     walk.nat.key.destination = [0; 16];
-    walk.nat.key.protocol != protocol::TCP.into()
+    walk.nat.key.ip_protocol() != protocol::TCP.into()
 }
 
 #[inline(always)]
@@ -211,7 +211,7 @@ fn select(walk: &mut Walk) -> Option<()> {
             block.first + nat.search.position % size
         }
     };
-    nat.leaves.ports = match is_icmp(nat.leaves.protocol, walk.ip.v4()) {
+    nat.leaves.ports = match is_icmp(nat.leaves.ip_protocol(), walk.ip.v4()) {
         true => connection::echo(port),
         false => port << 16 | nat.leaves.ports & 0xffff,
     };
@@ -220,5 +220,8 @@ fn select(walk: &mut Walk) -> Option<()> {
     }
     reverse_into(&mut nat.key, &nat.leaves);
     nat.key.domain = nat.search.reply_domain;
+    if nat.key.domain == 0 {
+        nat.key.protocol = nat.key.ip_protocol();
+    }
     Some(())
 }

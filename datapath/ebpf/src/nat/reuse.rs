@@ -98,7 +98,7 @@ fn is_finished_udp(walk: &Walk, scarce: bool) -> bool {
         true if scarce => ANSWERED_IDLE,
         _ => FINISHED_IDLE,
     };
-    walk.tuple.protocol == protocol::UDP.into()
+    walk.tuple.ip_protocol() == protocol::UDP.into()
         && (dns || last_resort && short && entry.domain != HOST_DOMAIN)
         && elapsed(connection.seen, walk.now) >= idle
 }
@@ -106,7 +106,7 @@ fn is_finished_udp(walk: &Walk, scarce: bool) -> bool {
 #[inline(always)]
 fn forget_cached_replies(walk: &mut Walk) {
     let (key, tuple) = (&mut walk.opposite, &walk.nat.key);
-    (key.ingress, key.ports, key.protocol) = (TRANSIT_IN | FLOW_TUNNEL, tuple.ports, tuple.protocol);
+    (key.ingress, key.ports, key.protocol) = (TRANSIT_IN | FLOW_TUNNEL, tuple.ports, tuple.ip_protocol());
     copy(&mut key.source, &tuple.source);
     copy(&mut key.destination, &tuple.destination);
     flow::forget(key);

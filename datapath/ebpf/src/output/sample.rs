@@ -38,6 +38,7 @@ fn try_trace(outcome: u32) -> Option<()> {
         FORWARDED => prepare(walk, walk.flow.domain, output_of(&walk.flow)?),
         _ => prepare(walk, walk.owner.domain, outcome),
     }
+    walk.sample_key.tuple.protocol = walk.key.protocol;
     walk.sample_key.tuple.ports = filter_ports(walk.key.protocol, walk.key.ports);
     // SAFETY: it is one word, and a lost update only shifts the limit.
     let budget = unsafe { &mut *TRACE_FILTERS.get_ptr_mut(&walk.sample_key.tuple)? };
@@ -77,7 +78,7 @@ fn output_of(flow: &Flow) -> Option<u32> {
 #[inline(always)]
 pub fn prepare(walk: &mut Walk, domain: u32, outcome: u32) {
     let tuple = &mut walk.sample_key.tuple;
-    (tuple.domain, tuple.protocol, tuple.ports) = (domain, walk.key.protocol, walk.key.ports);
+    (tuple.domain, tuple.protocol, tuple.ports) = (domain, walk.flow.zone | walk.key.protocol, walk.key.ports);
     copy(&mut tuple.source, &walk.key.source);
     copy(&mut tuple.destination, &walk.key.destination);
     walk.sample_key.outcome = outcome;

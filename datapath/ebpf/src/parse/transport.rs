@@ -138,7 +138,7 @@ pub fn entropy(walk: &Walk) -> Entropy {
 #[inline(always)]
 pub fn connection_entropy(walk: &Walk) -> Entropy {
     let (source, protocol, ports) = match walk.quotes {
-        true => (&walk.request.source, walk.request.protocol, walk.request.ports),
+        true => (&walk.request.source, walk.request.ip_protocol(), walk.request.ports),
         false if walk.ip.is(IP_FRAGMENT) => (&walk.key.source, 0, 0),
         false => (&walk.key.source, walk.key.protocol, walk.key.ports),
     };

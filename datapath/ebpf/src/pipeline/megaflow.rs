@@ -233,5 +233,5 @@ fn may_be_translated(walk: &mut Walk, opens: bool) -> bool {
     copy(&mut nat.key, &nat.subject);
     nat.key.ports = TFTP_PORT << 16 | nat.key.ports & 0xffff;
     nat.table_key.domain = nat.subject.domain;
-    nat.key.protocol == protocol::UDP.into() && entries::exists(&nat.key) || balance::service(walk).is_some()
+    nat.key.ip_protocol() == protocol::UDP.into() && entries::exists(&nat.key) || balance::service(walk).is_some()
 }

@@ -28,6 +28,7 @@ pub fn check(walk: &mut Walk) -> Result<(), Reason> {
         reverse_into(&mut walk.tuple, &walk.nat.subject);
         copy(&mut walk.tuple.source, &walk.nat.leaves.destination);
         (walk.tuple.domain, walk.tuple.ports) = (walk.owner.domain, walk.nat.real_ports.rotate_left(16));
+        walk.tuple.protocol |= walk.flow.zone;
     }
     if !walk.nat.inbound && !concerned(walk) {
         return Err(Reason::Unrelated);
@@ -70,6 +71,7 @@ pub fn parse(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         upper = behind_fragment(packet, walk, upper)?;
     }
     walk.tuple.ports = ports(packet, walk, upper as usize)?;
+    walk.tuple.protocol |= walk.flow.zone;
     walk.nat.quoted_upper = upper;
     reverse_into(&mut walk.request, &walk.tuple);
     walk.quotes = true;

@@ -14,7 +14,7 @@ use crate::output::encryption;
 /// The segment it leaves in.
 #[inline(always)]
 pub fn segment_of(walk: &mut Walk, segment: &Segment) {
-    walk.flow.mtu = segment.mtu;
+    (walk.flow.mtu, walk.flow.zone) = (segment.mtu, segment.zone);
     walk.flow.flags = walk.flow.flags & !encryption::PERMISSIONS | encryption::permissions(segment);
     if segment.flags & SEGMENT_GENEVE != 0 {
         walk.flow.flags |= FLOW_GENEVE;

@@ -118,6 +118,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &DomainSpec) -> Forward
             router: Some(label("gw")),
             flood: index == 1,
             members: [].into(),
+            conntrack_zone: 0,
             services: Default::default(),
         };
         wanted.networks.insert(label(&format!("net-{index}")), segment);

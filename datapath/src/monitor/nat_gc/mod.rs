@@ -190,6 +190,7 @@ pub(crate) fn connection_of(key: &ConnectionKey, entry: &Translation) -> Connect
     let real = ConnectionKey {
         domain: entry.domain,
         ports: entry.real_ports,
+        protocol: zone_of(key, entry) | key.protocol,
         destination: entry.opposite.source,
         ..*key
     };
@@ -198,6 +199,11 @@ pub(crate) fn connection_of(key: &ConnectionKey, entry: &Translation) -> Connect
     } else {
         real.reversed()
     }
+}
+
+/// The conntrack zone of a translation. In mode `host`, only one of its keys has it.
+pub(crate) fn zone_of(key: &ConnectionKey, entry: &Translation) -> u32 {
+    key.zone() | entry.opposite.zone()
 }
 
 /// The address of the workload that a translation belongs to: the server of an inbound connection, else the client.

@@ -14,7 +14,7 @@ use datapath_common::nat::{
 };
 
 use super::targets::Targets;
-use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workload_of};
+use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workload_of, zone_of};
 use crate::bpf::service::PortId;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
@@ -89,7 +89,10 @@ impl<'a> Sweep<'a> {
     fn visit(&mut self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
         let permanent = std::ptr::eq(map, &self.tables.translations);
         let forward = entry.flags & (TRANSLATION_REPLY | TRANSLATION_ORPHAN) == 0;
-        let (targets, workload) = (self.targets(entry.domain), workload_of(&key, &entry));
+        let (targets, workload) = (
+            self.targets(entry.domain),
+            (zone_of(&key, &entry), workload_of(&key, &entry)),
+        );
         if let Some([older, newer]) = targets.as_deref()
             && (older.remote.contains(&workload) || newer.remote.contains(&workload))
         {
@@ -121,7 +124,7 @@ impl<'a> Sweep<'a> {
                 .insert(external);
         }
         match ended {
-            Some(_) if key.protocol != TCP => self.retire(map, key, entry),
+            Some(_) if key.ip_protocol() != TCP => self.retire(map, key, entry),
             // The last FIN may be unacknowledged. Its sender retransmits it, and so needs no tickle ACK.
             Some(_) if state == State::Closed => mark_dead(map, key, entry).map(drop),
             Some(targets) if state != State::Reset => self.reset(map, &targets, key, entry),
@@ -176,7 +179,7 @@ impl<'a> Sweep<'a> {
             Some(ports) => ports,
             empty => empty.insert(self.tables.tickler.sender.ports()?),
         };
-        if let Some(workload) = targets[1].workloads.get(&sent.source)
+        if let Some(workload) = targets[1].workloads.get(&(zone_of(&key, &entry), sent.source))
             && let Some(port) = workload.endpoint.and_then(|it| ports.get(&it))
             && port.domain == entry.domain
         {

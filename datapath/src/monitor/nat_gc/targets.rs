@@ -9,7 +9,7 @@ use datapath_common::nat::{
 };
 use datapath_common::{Address, ConnectionKey, StationKey};
 
-use super::TCP;
+use super::{TCP, zone_of};
 use crate::lower::edge::{LocalEdge, Pools, station_key};
 use crate::lower::routes;
 use crate::table::registry::Tables;
@@ -25,6 +25,9 @@ pub(super) struct Workload {
     has_floating: bool,
 }
 
+/// A conntrack zone, and an address in it.
+pub(super) type ZonedAddress = (u32, Address);
+
 #[derive(Debug, Default)]
 pub(super) struct Targets {
     tables: Tables,
@@ -33,8 +36,8 @@ pub(super) struct Targets {
     /// The domain has a gateway or load balancer but no network on this host, so `tables` lacks its addresses.
     idle: bool,
     /// The addresses of remote endpoints, whose NAT is done by their own hosts.
-    pub(super) remote: HashSet<Address>,
-    pub(super) workloads: HashMap<Address, Workload>,
+    pub(super) remote: HashSet<ZonedAddress>,
+    pub(super) workloads: HashMap<ZonedAddress, Workload>,
     stations: HashSet<StationKey>,
 }
 
@@ -67,7 +70,7 @@ impl Targets {
                         .map_or([2, 0, 0, 0, 0, 0], |(_, mac)| *mac),
                     has_floating: member.floating.contains_key(inner),
                 };
-                (address(*inner), workload)
+                ((local.zone(&member.network), address(*inner)), workload)
             }));
         }
         targets
@@ -79,12 +82,13 @@ impl Targets {
             0 => (key.source, entry.opposite.destination),
             _ => (entry.opposite.source, key.destination),
         };
-        let (is, workload) = (|flag| entry.flags & flag != 0, self.workloads.get(&inner));
+        let (is, zone) = (|flag| entry.flags & flag != 0, zone_of(key, entry));
+        let workload = self.workloads.get(&(zone, inner));
         if self.idle && !(is(TRANSLATION_INBOUND) && is(TRANSLATION_SERVICE)) {
             // The domain's last local endpoint was detached. Keep the translations for its next host to import.
             true
         } else if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
-            self.workloads.contains_key(&entry.opposite.source)
+            self.workloads.contains_key(&(zone, entry.opposite.source))
         } else if is(TRANSLATION_SERVICE) {
             self.serve(key, entry.opposite.source)
         } else if is(TRANSLATION_FLOATING) {
@@ -96,7 +100,7 @@ impl Targets {
             self.masquerades && workload.is_none_or(|it| it.endpoint.is_some())
         } else if is(TRANSLATION_SNAT) {
             self.external(outer).is_some_and(|it| it.kind == EXTERNAL_SNAT)
-                && (key.protocol == TCP || !workload.is_some_and(|it| it.has_floating))
+                && (key.ip_protocol() == TCP || !workload.is_some_and(|it| it.has_floating))
         } else {
             true
         }
@@ -107,14 +111,14 @@ impl Targets {
     pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
         let key = NatKey {
             domain: tuple.domain,
-            number: tuple.protocol << 16 | tuple.ports & 0xffff,
+            number: tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
             address: tuple.destination,
         };
         self.tables
             .services
             .get(&key)
-            .is_some_and(|service| match tuple.protocol {
-                TCP => self.workloads.contains_key(&backend),
+            .is_some_and(|service| match tuple.ip_protocol() {
+                TCP => self.workloads.contains_key(&(tuple.zone(), backend)),
                 _ => self
                     .pools
                     .get(&service.pool)
@@ -140,17 +144,17 @@ impl Targets {
     }
 }
 
-fn remote_addresses(local: &LocalEdge) -> HashSet<Address> {
+fn remote_addresses(local: &LocalEdge) -> HashSet<ZonedAddress> {
     let addresses = |here: bool| {
         let members = local.edge.members.iter();
         members
             .filter(move |(name, _)| local.ids.endpoints.contains_key(*name) == here)
-            .flat_map(|(_, member)| member.addresses.iter().copied())
+            .flat_map(|(_, member)| member.addresses.iter().map(|it| (local.zone(&member.network), *it)))
     };
     // Endpoints on several hosts may share an address.
     let own: HashSet<_> = addresses(true).collect();
     addresses(false)
-        .filter(|it| !own.contains(it) && !local.is_behind_next_hop(*it))
-        .map(address)
+        .filter(|it| !own.contains(it) && !local.is_behind_next_hop(it.1))
+        .map(|(zone, it)| (zone, address(it)))
         .collect()
 }

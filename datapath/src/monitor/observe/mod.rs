@@ -18,7 +18,7 @@ use self::record::{Clock, tuple};
 pub use self::record::{Observed, Outcome, RuleMatch, StepDrop};
 pub use self::trace::LiveTrace;
 use super::conntrack_gc::{is_expired, seconds};
-use super::nat_gc::connection_of;
+use super::nat_gc::{connection_of, zone_of};
 use crate::bpf::resizable::ResizableMaps;
 use crate::error::Error;
 use crate::sys::map_handle::MapHandle;
@@ -37,7 +37,8 @@ pub struct Observer {
     peers: MapHandle<u32, Peer>,
 }
 
-type Connections = HashMap<(u32, Tuple), Observed>;
+/// By domain, zone and tuple.
+type Connections = HashMap<(u32, u32, Tuple), Observed>;
 
 impl Observer {
     pub(crate) fn open(ebpf: &Ebpf, maps: &ResizableMaps) -> Result<Self, Error> {
@@ -92,7 +93,7 @@ impl Observer {
                     let time =
                         clock.millis(u64::from(now) * 1_000_000_000) - u64::from(elapsed(entry.seen, now)) * 1000;
                     found.insert(
-                        (key.domain, tuple(&key)),
+                        (key.domain, key.zone(), tuple(&key)),
                         Observed::new(&key, Outcome::Tracked(entry.state), time),
                     );
                 }
@@ -138,6 +139,7 @@ impl Observer {
             let (before, after) = record::as_initiated(&arrived, &leaves, reply);
             if let Some(it) = found.get_mut(&(
                 flow.domain,
+                flow.zone,
                 Tuple {
                     source: before.source,
                     ..after
@@ -161,7 +163,8 @@ impl Observer {
                 .iter()
                 .filter(|(_, it)| it.flags & TRANSLATION_REPLY == 0)
             {
-                if let Some(it) = found.get_mut(&(entry.domain, tuple(&connection_of(key, entry)))) {
+                if let Some(it) = found.get_mut(&(entry.domain, zone_of(key, entry), tuple(&connection_of(key, entry))))
+                {
                     it.translate((tuple(key), tuple(&entry.opposite.reversed())));
                 }
             }

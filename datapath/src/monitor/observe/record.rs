@@ -34,6 +34,9 @@ pub struct Observed {
     /// The step of a chain that dropped the packets. It is not part of the wire format.
     #[serde(skip)]
     pub step: Option<StepDrop>,
+    /// The conntrack zone. It is not part of the wire format.
+    #[serde(skip)]
+    pub zone: u32,
 }
 
 /// A drop by a step of a chain.
@@ -112,6 +115,7 @@ impl Observed {
             counts: [None; 2],
             rules: [None; 2],
             step: None,
+            zone: key.protocol >> datapath_common::ZONE_SHIFT,
         }
     }
 
@@ -179,7 +183,7 @@ pub(super) fn as_initiated(arrived: &ConnectionKey, leaves: &ConnectionKey, repl
 }
 
 fn is_icmp(key: &ConnectionKey) -> bool {
-    matches!(key.protocol, 1 | 58)
+    matches!(key.ip_protocol(), 1 | 58)
 }
 
 /// The Unix time at which the monotonic clock started.

@@ -166,6 +166,8 @@ mod tests {
             told: refreshed_at,
             seal: [0; 2],
             zero: 0,
+            zone: 0,
+            padding: 0,
             count: datapath_common::Count::ZERO,
             actions: datapath_common::Actions {
                 source: [0; 16],

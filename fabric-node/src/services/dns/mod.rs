@@ -12,36 +12,30 @@ use datapath::{Reason, ServiceSender};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use smoltcp::socket::tcp::State;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::zone::Answer;
 use super::frame::{Envelope, Payload, Request};
-use super::tcp::Connection;
+use super::tcp::{Connection, Listener, Packets};
 use crate::reconcile::directory::{Directory, Workload};
 use crate::shares::Shares;
 
-/// TCP connections per endpoint.
-const CONNECTIONS_MAX: usize = 32;
+/// Forwarded queries in progress per endpoint.
 const FORWARDS_MAX: usize = 128;
 /// Each forwarded query has a socket, and the daemon must not run out of file descriptors.
 static HOST_FORWARDS: LazyLock<Shares<u32>> = LazyLock::new(|| Shares::new(8192));
-/// Limits per connection on queries in progress and on queued packets.
+/// Queries in progress per connection.
 const PIPELINE: usize = 16;
-const PACKETS: usize = 64;
 /// A connection without a query or an answer for this long is closed (RFC 7766 section 6.2.3).
 const IDLE: Duration = Duration::from_secs(10);
 
 pub(super) struct Resolver {
     directory: Directory,
     sender: Arc<ServiceSender>,
-    /// By endpoint.
-    clients: HashMap<u32, Client>,
-}
-
-struct Client {
-    forwards: Arc<Semaphore>,
-    connections: HashMap<Envelope, mpsc::Sender<Vec<u8>>>,
+    /// The permits for forwarded queries, by endpoint.
+    forwards: HashMap<u32, Arc<Semaphore>>,
+    listener: Listener,
 }
 
 /// The context for answering one workload's queries.
@@ -57,47 +51,33 @@ impl Resolver {
         Self {
             directory,
             sender,
-            clients: HashMap::new(),
+            forwards: HashMap::new(),
+            listener: Listener::default(),
         }
     }
 
     pub(super) fn handle(&mut self, workload: Arc<Workload>, request: &Request<'_>) -> Result<(), Reason> {
-        let client = self.clients.entry(workload.id.endpoint).or_insert_with(|| Client {
-            forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
-            connections: HashMap::new(),
-        });
+        let forwards = self.forwards.entry(workload.id.endpoint);
         let session = Session {
             directory: self.directory.clone(),
             sender: self.sender.clone(),
             workload,
-            forwards: client.forwards.clone(),
+            forwards: forwards
+                .or_insert_with(|| Arc::new(Semaphore::new(FORWARDS_MAX)))
+                .clone(),
         };
-        match request.payload {
-            Payload::Udp(query) => session.serve_datagram(query, request.reply),
-            Payload::Tcp { packet, syn } => {
-                client.connections.retain(|_, connection| !connection.is_closed());
-                if let Some(connection) = client.connections.get(&request.reply) {
-                    return connection.try_send(packet.to_vec()).map_err(|_| Reason::ServiceBusy);
-                }
-                if client.connections.len() == CONNECTIONS_MAX {
-                    return Err(Reason::ServiceBusy);
-                }
-                let mut connection = Connection::listen(self.sender.clone(), session.workload.id, request.reply)
-                    .ok_or(Reason::ServiceMalformed)?;
-                connection.poll(Some(packet.to_vec()));
-                if syn {
-                    let (packets, received) = mpsc::channel(PACKETS);
-                    client.connections.insert(request.reply, packets);
-                    tokio::spawn(session.serve_stream(connection, received));
-                }
-                Ok(())
-            }
-            Payload::Icmp6 => Err(Reason::ServiceMalformed),
+        if let Payload::Udp(query) = request.payload {
+            return session.serve_datagram(query, request.reply);
         }
+        if let Some((connection, packets)) = self.listener.accept(&self.sender, session.workload.id, request)? {
+            tokio::spawn(session.serve_stream(connection, packets));
+        }
+        Ok(())
     }
 
     pub(super) fn forget_idle(&mut self) {
-        self.clients.retain(|_, client| Arc::strong_count(&client.forwards) > 1);
+        self.forwards.retain(|_, permits| Arc::strong_count(permits) > 1);
+        self.listener.forget_idle();
     }
 }
 
@@ -115,7 +95,7 @@ impl Session {
         Ok(())
     }
 
-    async fn serve_stream(self, mut connection: Connection, mut packets: mpsc::Receiver<Vec<u8>>) {
+    async fn serve_stream(self, mut connection: Connection, mut packets: Packets) {
         let (mut input, mut output, mut pending) = (Vec::new(), Vec::new(), FuturesUnordered::new());
         let mut deadline = Instant::now() + IDLE;
         while connection.socket().is_active() {

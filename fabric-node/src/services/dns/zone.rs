@@ -231,8 +231,7 @@ impl Zone<'_> {
     fn reverse(&self, address: IpAddr) -> Lookup {
         match self
             .domain
-            .names
-            .get(&address)
+            .name(address, self.network.conntrack_zone)
             .and_then(|endpoint| name(&format!("{endpoint}.{}", self.network.zone)))
         {
             Some(name) => Lookup::Found(vec![(TTL, RData::PTR(PTR(name)))]),

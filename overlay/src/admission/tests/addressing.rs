@@ -9,7 +9,7 @@ fn endpoint(name: &str, extra: &str) -> String {
 }
 
 #[test]
-fn invalid_router_addresses_ranges_and_bindings_are_refused() {
+fn inconsistent_fields_of_networks_and_endpoints_are_refused() {
     let mut catalogue = red();
     apply(&mut catalogue, 2, &endpoint("vip", "allowedAddresses: [10.0.0.9]"));
     let moved = || network("routerAddresses: [10.0.0.5]");
@@ -31,6 +31,23 @@ fn invalid_router_addresses_ranges_and_bindings_are_refused() {
         (
             network("allocationRanges: [10.0.0.10-20, 10.0.0.16/28]"),
             "overlaps 10.0.0.10-10.0.0.20",
+        ),
+        (network("unroutedSubnets: 10.0.0.0/25"), "not one of `subnets`"),
+        (network("dhcp: {subnets: 10.9.0.0/24}"), "not one of `subnets`"),
+        (
+            network("unroutedSubnets: 10.0.0.0/24, routerAddresses: 10.0.0.7"),
+            "is unrouted",
+        ),
+        (network("dhcp: {routes: [{prefix: '::/0', via: 10.0.0.7}]}"), "not IPv4"),
+        (
+            network("dhcp: {routes: [{prefix: 10.8.0.0/16, via: 10.9.0.1}]}"),
+            "neither a host address",
+        ),
+        (network("metadata: {address: 10.0.0.77}"), "one of the subnets"),
+        (network("metadata: {address: 224.0.0.1}"), "multicast"),
+        (
+            "{kind: Network, domain: red, name: bare, spec: {subnets: []}}".into(),
+            "at least one subnet",
         ),
         (
             endpoint("db", "binding: {node: a, interface: 'tap 0'}"),
@@ -113,4 +130,47 @@ fn adopting_many_objects_does_not_interrupt_traffic() {
     let changes = verdicts.into_values().next().unwrap().unwrap();
     assert!(changes.iter().all(|it| it.outcome == Outcome::Configured));
     assert!(!order::batches(contents(&catalogue), &changes, &[]).fenced);
+}
+
+#[test]
+fn subnets_may_overlap_unless_a_router_joins_them() {
+    let other = |subnet| format!("{{kind: Network, domain: red, name: wan, spec: {{subnets: [{subnet}]}}}}\n");
+    let router = "---\n{kind: Router, domain: red, name: core, spec: {networks: [lan, wan]}}";
+    let refused = |catalogue: &mut Catalogue, text: &str, message: &str| {
+        let refusals = summarize(&apply(catalogue, 3, text));
+        assert!(
+            matches!(&refusals[..], [only] if only.contains(message)),
+            "{refusals:?}"
+        );
+    };
+    let mut catalogue = red();
+    catalogue.disjoint_subnets = true;
+    refused(&mut catalogue, &other("10.0.0.128/25"), "need cluster version 7");
+    catalogue.disjoint_subnets = false;
+    assert_eq!(
+        summarize(&apply(&mut catalogue, 2, &other("10.0.0.128/25"))),
+        ["0 created"]
+    );
+    refused(&mut catalogue, router, "one router cannot join both");
+    let apart = other("10.1.0.0/24") + router;
+    assert_eq!(
+        summarize(&apply(&mut catalogue, 4, &apart)),
+        ["0 configured", "1 created"]
+    );
+    refused(&mut catalogue, &other("10.0.0.0/16"), "one router cannot join both");
+}
+
+#[test]
+fn router_address_of_an_unrouted_subnet_is_free_until_it_is_routed() {
+    let mut catalogue = red();
+    let text = network("unroutedSubnets: [10.0.0.0/24]") + &endpoint("gateway", "addresses: [10.0.0.1]");
+    assert_eq!(
+        summarize(&apply(&mut catalogue, 2, &text)),
+        ["0 configured", "1 created"]
+    );
+    let refusals = summarize(&apply(&mut catalogue, 3, &network("")));
+    assert!(
+        matches!(&refusals[..], [only] if only.contains("endpoint gateway")),
+        "{refusals:?}"
+    );
 }

@@ -9,7 +9,7 @@ use etherparse::{Ethernet2HeaderSlice, PacketBuilder};
 use crate::model::parse::ip::{Fragment, Ip};
 use crate::model::parse::transport::Content;
 use crate::model::port::Sender;
-use crate::model::stage::owner::{self, router_addresses};
+use crate::model::stage::owner;
 use crate::model::{Reason, Verdict};
 use crate::types::name::{DomainName, EndpointName};
 
@@ -127,10 +127,11 @@ fn may_send_error(ip: &Ip<'_>) -> bool {
 /// The error's source address: the sender's router address, or else the packet's destination.
 fn source(sender: &Sender<'_>, ip: &Ip<'_>) -> IpAddr {
     let of_family = |address: &IpAddr| address.is_ipv4() == ip.source.is_ipv4();
-    router_addresses(sender.domain, sender.port.vni)
-        .filter(|address| of_family(address) && !owner::is_link_local(*address))
-        .min()
-        .unwrap_or(ip.destination)
+    let router = owner::router(sender.domain, sender.port.vni);
+    let mut addresses = router
+        .into_iter()
+        .flat_map(|it| it.subnet_addresses(&sender.port.network));
+    addresses.find(of_family).unwrap_or(ip.destination)
 }
 
 /// Per-endpoint token buckets for ICMP errors.

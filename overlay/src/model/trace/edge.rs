@@ -155,8 +155,8 @@ impl Tracer {
             return path.dropped("gateway_source", None, "the source is not an outside address".into());
         }
         self.balance(path, None, &|mut path| {
-            if let Some(inner) = self.floating.get(&to) {
-                if let Some(owner) = self.workload(*inner, None) {
+            if let Some((inner, vni)) = self.floating.get(&to) {
+                if let Some(owner) = self.workload(*inner, Some(*vni)) {
                     self.tunnel(&mut path, owner.host);
                 }
                 path.step(Stage::Nat, self.floating_ip(to), format!("DNAT {to} to {inner}"));

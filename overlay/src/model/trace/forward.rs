@@ -45,15 +45,16 @@ impl Tracer {
     /// Handles a packet to an address of the router, the resolver or a load balancer.
     fn local(&self, path: Path, from: Workload<'_>) -> Vec<Path> {
         let (to, services) = (path.tuple.destination, &from.segment.services);
-        let resolves = services.dns.is_some()
-            && services
-                .subnets
-                .iter()
-                .any(|it| services.router_address(*it) == to.ip());
+        let is_service = services.subnets.iter().any(|it| services.address(*it) == to.ip())
+            || services.metadata_addresses().contains(&to.ip());
         let balancer = self.names.get(&to.ip()).map(|it| (Kind::LoadBalancer, it));
         match (path.tuple.protocol, to.port()) {
             (1 | 58, _) => path.end(balancer, "answered on this host".into()),
-            (6 | 17, 53) if resolves => {
+            (6, 80) if is_service && services.metadata.is_some() => path.end(
+                Some((Kind::Network, from.network)),
+                "answered by the metadata service".into(),
+            ),
+            (6 | 17, 53) if is_service && services.dns.is_some() => {
                 path.end(Some((Kind::Network, from.network)), "answered by the resolver".into())
             }
             _ => path.dropped("router_port", balancer, format!("{} does not serve this port", to.ip())),

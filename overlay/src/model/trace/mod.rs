@@ -13,7 +13,7 @@ use membership::id::{Label, NodeId};
 pub use self::path::{Path, Stage, Step, Tuple};
 pub use self::policy::{Check, Decision};
 use super::stage::owner::longest_match;
-use crate::compile::compile_all;
+use crate::compile::{self, compile_all};
 use crate::forwarding::{FdbEntry, Forwarding, Location, Route, Segment};
 use crate::object::Kind;
 use crate::types::name::{Mac, NetworkName, Vni};
@@ -29,12 +29,14 @@ pub struct Tracer {
     pub active: BTreeMap<Label, Option<NodeId>>,
     /// Endpoints and load balancers by address.
     pub names: HashMap<IpAddr, Label>,
+    /// Where subnets overlap, a source address stands for the workload in this conntrack zone.
+    zone: u32,
     /// FDB keys by the endpoints' own addresses.
-    owners: HashMap<IpAddr, (Vni, Mac)>,
+    owners: HashMap<IpAddr, Vec<(Vni, Mac)>>,
     /// The keys of the FDB entries that hold allowed or learned prefixes.
     holders: Vec<(Vni, Mac)>,
-    /// Inner addresses by floating IP.
-    floating: HashMap<IpAddr, IpAddr>,
+    /// Inner addresses and their segments, by floating IP.
+    floating: HashMap<IpAddr, (IpAddr, Vni)>,
 }
 
 /// An attached endpoint.
@@ -49,17 +51,27 @@ struct Workload<'a> {
 /// The endpoints and load balancers of a domain by address.
 #[must_use]
 pub fn names(view: &View) -> HashMap<IpAddr, Label> {
-    let balancers = view
-        .edge
-        .balancers
-        .iter()
-        .flat_map(|((_, name), it)| it.addresses.iter().map(|ip| (*ip, name.clone())));
-    let endpoints = view.endpoints.iter().flat_map(|(name, it)| {
-        it.addresses()
-            .chain(it.spec.mac.map(|mac| mac.link_local().into()))
-            .map(|ip| (ip, name.clone()))
+    names_in_zone(view, 0)
+}
+
+/// Like [`names`]. Where subnets overlap, the objects in this conntrack zone take precedence.
+#[must_use]
+pub fn names_in_zone(view: &View, zone: u32) -> HashMap<IpAddr, Label> {
+    let balancers = view.edge.balancers.iter().flat_map(|((_, name), it)| {
+        let addresses = it.addresses.iter();
+        addresses.map(move |ip| (it.network.as_ref(), (*ip, name.clone())))
     });
-    balancers.chain(endpoints).collect()
+    let endpoints = view.endpoints.iter().flat_map(|(name, it)| {
+        let addresses = it.addresses().chain(it.spec.mac.map(|mac| mac.link_local().into()));
+        addresses.map(move |ip| (Some(&it.spec.network), (ip, name.clone())))
+    });
+    let (mut all, networks) = (Vec::from_iter(balancers.chain(endpoints)), compile::networks(view));
+    all.sort_by_key(|(network, _)| {
+        network
+            .and_then(|it| networks.get(it))
+            .is_none_or(|it| it.conntrack_zone == zone)
+    });
+    all.into_iter().map(|(_, named)| named).collect()
 }
 
 impl Tracer {
@@ -71,32 +83,70 @@ impl Tracer {
             NodeId::of_key(&[0; 32]),
             &view.networks.keys().cloned().collect(),
         );
-        let (stations, mut names) = (domain.stations.iter(), names(&view));
-        for it in domain.stations.values() {
-            let held = it.prefixes.iter().filter(|it| it.prefix_len() == it.max_prefix_len());
-            names.extend(held.map(|prefix| (prefix.addr(), it.endpoint.clone())));
+        let mut owners = HashMap::<_, Vec<_>>::new();
+        for (key, station) in &domain.stations {
+            station
+                .addresses
+                .iter()
+                .for_each(|it| owners.entry(*it).or_default().push(*key));
         }
-        Self {
-            owners: stations
-                .clone()
-                .flat_map(|(key, it)| it.addresses.iter().map(|ip| (*ip, *key)))
-                .collect(),
-            holders: stations
-                .filter(|(_, it)| !it.prefixes.is_empty())
-                .map(|(key, _)| *key)
-                .collect(),
-            floating: domain
-                .edge
-                .members
-                .values()
-                .flat_map(|it| &it.floating)
-                .map(|(inner, external)| (*external, *inner))
-                .collect(),
+        let holders = domain.stations.iter().filter(|(_, it)| !it.prefixes.is_empty());
+        let floating = domain.edge.members.values().flat_map(|member| {
+            let all = member.floating.iter();
+            all.map(|(inner, external)| (*external, (*inner, member.station.0)))
+        });
+        let mut tracer = Self {
+            zone: 0,
+            owners,
+            holders: holders.map(|(key, _)| *key).collect(),
+            floating: floating.collect(),
             active: BTreeMap::new(),
-            names,
+            names: HashMap::new(),
             view,
             domain,
+        };
+        tracer.read_names();
+        tracer
+    }
+
+    /// Reads ambiguous addresses as those in a conntrack zone. A zone that has changed is followed by its VNI.
+    pub fn enter_zone(&mut self, zone: u32) {
+        let zone = Vni::try_from(u64::from(zone)).map_or(0, |vni| self.zone_of(vni));
+        if std::mem::replace(&mut self.zone, zone) != zone {
+            self.read_names();
         }
+    }
+
+    /// The conntrack zone of the workload that has an address or a floating IP.
+    #[must_use]
+    pub fn zone_of_address(&self, address: IpAddr) -> Option<u32> {
+        let own = || Some(self.workload(address, None)?.segment.conntrack_zone);
+        self.floating
+            .get(&address)
+            .map(|(_, vni)| self.zone_of(*vni))
+            .or_else(own)
+    }
+
+    fn zone_of(&self, vni: Vni) -> u32 {
+        let segment = self.domain.networks.values().find(|it| it.vni == vni);
+        segment.map_or(0, |it| it.conntrack_zone)
+    }
+
+    fn read_names(&mut self) {
+        let mut names = names_in_zone(&self.view, self.zone);
+        for key in &self.holders {
+            let (station, is_near) = (&self.domain.stations[key], self.zone_of(key.0) == self.zone);
+            for held in station
+                .prefixes
+                .iter()
+                .filter(|it| it.prefix_len() == it.max_prefix_len())
+            {
+                if is_near || !names.contains_key(&held.addr()) {
+                    names.insert(held.addr(), station.endpoint.clone());
+                }
+            }
+        }
+        self.names = names;
     }
 
     /// One path for each backend and next hop. An open connection keeps its `backend`.
@@ -107,7 +157,10 @@ impl Tracer {
             path.step(Stage::Source, None, format!("{source} is outside the domain"));
             return self.inbound(path);
         }
-        let Some(from) = self.workload(source, None) else {
+        // The endpoint that has the address in this zone may be detached, unlike one in an overlapping subnet.
+        let named = self.names.get(&source).and_then(|it| self.view.endpoints.get(it));
+        let network = named.and_then(|it| self.domain.networks.get(&it.spec.network));
+        let Some(from) = self.workload(source, network.map(|it| it.vni)) else {
             return self.drop_unowned(path, source, "source_address");
         };
         path.arrive(from.host);
@@ -145,19 +198,23 @@ impl Tracer {
                 || !in_subnet() && self.workload(address, None).is_none())
     }
 
-    /// The owner of an address, in one segment or in any.
+    /// The owner of an address in one segment, or else in the current zone or any other.
     fn workload(&self, address: IpAddr, vni: Option<Vni>) -> Option<Workload<'_>> {
-        let within = |key: &&(Vni, Mac)| vni.is_none_or(|it| it == key.0);
-        let held = self
-            .holders
-            .iter()
-            .filter(within)
-            .flat_map(|key| self.domain.stations[key].prefixes.iter().map(move |it| (it, key)));
-        let key = self
-            .owners
-            .get(&address)
-            .filter(within)
-            .or_else(|| longest_match(held, address))?;
+        let find = |is_wanted: &dyn Fn(Vni) -> bool| {
+            let holders = self.holders.iter().filter(|key| is_wanted(key.0));
+            let held = holders.flat_map(|key| self.domain.stations[key].prefixes.iter().map(move |it| (it, key)));
+            let own = self
+                .owners
+                .get(&address)
+                .into_iter()
+                .flatten()
+                .rfind(|key| is_wanted(key.0));
+            own.or_else(|| longest_match(held, address))
+        };
+        let key = match vni {
+            Some(vni) => find(&|it| it == vni)?,
+            None => find(&|it| self.zone_of(it) == self.zone).or_else(|| find(&|_| true))?,
+        };
         let station = &self.domain.stations[key];
         let Location::Host(host) = station.place else {
             return None;

@@ -278,6 +278,9 @@ impl TryFrom<NetworkV1> for NetworkSpec {
     type Error = BodyError;
 
     fn try_from(wire: NetworkV1) -> Result<Self, BodyError> {
+        if wire.subnets.is_empty() {
+            return Err(SpecError::NoSubnet.into());
+        }
         Ok(Self {
             subnets: wire.subnets.try_into()?,
             vni: wire.vni,
@@ -288,6 +291,9 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             multicast_rate: None,
             router_addresses: Default::default(),
             allocation_ranges: Default::default(),
+            allocate_addresses: true,
+            unrouted_subnets: Default::default(),
+            metadata: None,
             owner: None,
             description: Description::default(),
         })
@@ -344,6 +350,7 @@ impl TryFrom<EndpointV1> for EndpointSpec {
             container: None,
             aliases: Default::default(),
             binding: None,
+            metadata: None,
             owner: None,
             allowed_hosts: wire.allowed_hosts.try_into()?,
             description: Description::default(),

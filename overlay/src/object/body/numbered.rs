@@ -23,8 +23,10 @@ impl Spec {
     /// does).
     #[must_use]
     pub fn required_version(&self) -> (u16, Option<&'static str>) {
-        if matches!(self, Self::Network(spec) if spec.dhcp.as_ref().is_some_and(|it| !it.default_route)) {
-            return (7, Some("dhcp.defaultRoute"));
+        if let Self::Network(spec) = self
+            && let Some(key) = spec.dhcp.as_ref().and_then(|it| it.recent_key())
+        {
+            return (7, Some(key));
         }
         if let Self::SecurityPolicy(spec) = self
             && let Some(feature) = spec.rule_feature()

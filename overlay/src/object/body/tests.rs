@@ -19,6 +19,7 @@ fn endpoint() -> Spec {
         container: None,
         aliases: Default::default(),
         binding: None,
+        metadata: None,
         owner: None,
     })
 }
@@ -94,6 +95,9 @@ fn network() -> Spec {
         multicast_rate: None,
         router_addresses: Default::default(),
         allocation_ranges: Default::default(),
+        allocate_addresses: true,
+        unrouted_subnets: Default::default(),
+        metadata: None,
         owner: None,
     })
 }
@@ -182,6 +186,7 @@ fn the_largest_objects_fit_into_a_record() {
         container: None,
         aliases: Default::default(),
         binding: None,
+        metadata: None,
         owner: None,
     };
     let description = "\u{10000}".repeat(256).try_into().unwrap();

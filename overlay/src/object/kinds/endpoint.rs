@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 pub use super::allowed_addresses::{AllowedAddresses, Source};
 use super::domain::Description;
 pub use super::labels::{LabelKey, LabelValue, Labels};
+use super::metadata::InstanceMetadata;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
@@ -67,6 +68,9 @@ pub struct EndpointSpec {
     /// Where the endpoint is attached, whenever that interface exists. Only an admin may change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Box<NodeBinding>>,
+    /// What the network's metadata service tells the workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<Box<InstanceMetadata>>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -139,6 +143,7 @@ impl Definition for EndpointSpec {
         Field::new(11, "aliases").since(7),
         Field::new(12, "binding").since(7),
         Field::new(13, "owner").since(7),
+        Field::new(14, "metadata").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),

@@ -41,6 +41,10 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub address_pool: Bounded<Prefix, 64>,
+    /// Single addresses that extend `addressPool`.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub pool_addresses: Bounded<IpAddr, 512>,
     /// Inner prefixes that are not translated.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
@@ -95,6 +99,7 @@ impl Definition for GatewaySpec {
         Field::new(11, "maxPortBlocks"),
         Field::new(12, "description"),
         Field::new(13, "owner").since(7),
+        Field::new(14, "poolAddresses").since(7),
     ];
 
     const COLUMNS: &[Column] = &[
@@ -124,10 +129,16 @@ impl GatewaySpec {
         self.max_port_blocks.map_or(256, Ranged::get).into()
     }
 
+    /// The prefixes for floating IPs and external load balancers.
+    pub fn pool(&self) -> impl Iterator<Item = IpNet> + Clone {
+        let single = self.pool_addresses.iter().map(|it| IpNet::from(*it));
+        self.address_pool.iter().map(|it| it.net()).chain(single)
+    }
+
     /// Whether the address is in the gateway's address pool.
     #[must_use]
     pub fn pool_contains(&self, address: IpAddr) -> bool {
-        self.address_pool.iter().any(|prefix| prefix.contains(address))
+        self.address_pool.iter().any(|prefix| prefix.contains(address)) || self.pool_addresses.contains(&address)
     }
 
     /// Whether the gateway forwards traffic of this address's family.
@@ -141,6 +152,7 @@ impl GatewaySpec {
         let addresses = [
             ("spec.snatAddresses", &*self.snat_addresses),
             ("spec.virtualAddresses", &*self.virtual_addresses),
+            ("spec.poolAddresses", &*self.pool_addresses),
         ];
         let prefixes = [
             ("spec.addressPool", &self.address_pool),

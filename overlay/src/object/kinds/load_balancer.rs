@@ -9,9 +9,9 @@ use utoipa::ToSchema;
 
 use super::domain::Description;
 use super::policy::Selector;
-use crate::object::SpecError;
 use crate::object::bounded::{Bounded, Ranged};
 use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::object::{Kind, SpecError};
 use crate::types::quantity;
 
 /// A TCP or UDP port.
@@ -24,6 +24,10 @@ pub struct LoadBalancerSpec {
     /// Virtual IPs: unused addresses of a subnet or of a gateway's pool.
     #[schema(value_type = Vec<String>)]
     pub addresses: Bounded<IpAddr, 8>,
+    /// The network of the internal addresses. It is needed only if subnets overlap there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub network: Option<Label>,
     /// The ports that the load balancer serves.
     #[schema(value_type = Vec<ServicePort>)]
     pub ports: Bounded<ServicePort, 64>,
@@ -145,15 +149,25 @@ impl Definition for LoadBalancerSpec {
         Field::new(5, "healthCheck"),
         Field::new(6, "description"),
         Field::new(7, "owner").since(7),
+        Field::new(8, "network").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("ADDRESSES", Cell::Spec("addresses")),
         ("PORTS", Cell::ServicePorts),
         ("HEALTHY", Cell::Healthy),
     ];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        Vec::from_iter(self.network.iter().map(|it| (Kind::Network, it)))
+    }
 }
 
 impl LoadBalancerSpec {
+    /// Whether its internal addresses may be in this network.
+    pub(crate) fn may_use(&self, network: &Label) -> bool {
+        self.network.as_ref().is_none_or(|it| it == network)
+    }
+
     /// The port that health checks connect to.
     #[must_use]
     pub fn health_port(&self) -> Option<u16> {

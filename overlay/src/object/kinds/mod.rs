@@ -9,6 +9,7 @@ pub(crate) mod function;
 pub mod gateway;
 pub(crate) mod labels;
 pub mod load_balancer;
+pub mod metadata;
 pub mod network;
 pub mod policy;
 mod quota;

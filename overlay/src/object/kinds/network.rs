@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::domain::Description;
+use super::endpoint::enabled;
+use super::metadata::MetadataService;
 use super::services::{Dhcp, Dns};
 use crate::object::SpecError;
 use crate::object::bounded::Bounded;
@@ -30,7 +32,7 @@ pub enum UnknownUnicast {
     Flood,
 }
 
-/// A virtual L2 network. Subnets within a domain must not overlap.
+/// A virtual L2 network. The subnets of networks that share a router must not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NetworkSpec {
@@ -71,6 +73,16 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allocation_ranges: Bounded<AddressRange, 64>,
+    /// If false, endpoints get only their static addresses, and the network needs no subnet.
+    #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
+    pub allocate_addresses: bool,
+    /// Those of `subnets` that have no router address, and that no Router joins.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub unrouted_subnets: Bounded<Subnet, { Subnets::MAX }>,
+    /// The metadata service for cloud images; disabled if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<Box<MetadataService>>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -90,6 +102,9 @@ impl Definition for NetworkSpec {
         Field::new(9, "routerAddresses").since(7),
         Field::new(10, "allocationRanges").since(7),
         Field::new(11, "owner").since(7),
+        Field::new(12, "allocateAddresses").since(7),
+        Field::new(13, "unroutedSubnets").since(7),
+        Field::new(14, "metadata").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
@@ -109,15 +124,23 @@ impl NetworkSpec {
     /// prefix, such as 0.0.0.0/0, does not conflict, because an address's exact owner takes precedence over prefixes.
     #[must_use]
     pub fn router_address_in(&self, prefix: Prefix) -> Option<(IpAddr, Subnet)> {
-        let parted = self
-            .subnets
-            .iter()
-            .filter(|subnet| subnet.net().contains(&prefix.net()));
-        let mut gateways = parted.map(|subnet| (self.router_address(*subnet), *subnet));
+        let parted = self.routed_subnets().filter(|it| it.net().contains(&prefix.net()));
+        let mut gateways = parted.map(|subnet| (self.router_address(subnet), subnet));
         gateways.find(|(gateway, _)| prefix.contains(*gateway))
     }
 
-    /// The router's address in one of the subnets.
+    /// The subnets that have a router address.
+    pub(crate) fn routed_subnets(&self) -> impl Iterator<Item = Subnet> {
+        let all = self.subnets.iter().copied();
+        all.filter(|it| !self.unrouted_subnets.contains(it))
+    }
+
+    /// The subnets in which every endpoint gets an address.
+    pub(crate) fn automatic_subnets(&self) -> impl Iterator<Item = Subnet> {
+        self.subnets.iter().copied().filter(|_| self.allocate_addresses)
+    }
+
+    /// The router's address in one of the routed subnets.
     #[must_use]
     pub fn router_address(&self, subnet: Subnet) -> IpAddr {
         subnet.router_address_among(&self.router_addresses)
@@ -125,7 +148,10 @@ impl NetworkSpec {
 
     /// Checks that a workload can have an address of one of the subnets.
     pub fn check_assignable(&self, subnet: Subnet, address: IpAddr) -> Result<(), Unusable> {
-        subnet.check_assignable_beside(&self.router_addresses, address)
+        match self.unrouted_subnets.contains(&subnet) {
+            true => subnet.check_host_address(address),
+            false => subnet.check_assignable_beside(&self.router_addresses, address),
+        }
     }
 
     /// Whether a workload can have the address in this network.
@@ -154,7 +180,7 @@ impl NetworkSpec {
         let all: Box<dyn Iterator<Item = IpAddr> + Send + 'a> = match subnet.net() {
             _ if !ranges.is_empty() => Box::new(address::in_ranges(domain, endpoint, ranges)),
             IpNet::V6(net) => Box::new(address::ipv6(domain, endpoint, net).map(IpAddr::V6)),
-            // That sequence omits the first address, which is free if the router has another.
+            // That sequence omits the first address, which is free unless the router has it.
             IpNet::V4(net) => {
                 let others = address::ipv4(domain, endpoint, net, |_| false).map(IpAddr::V4);
                 Box::new(others.chain([subnet.router_address()]))
@@ -188,7 +214,7 @@ impl TryFrom<u32> for PacketRate {
     }
 }
 
-/// One to eight non-overlapping subnets, in the order given.
+/// Up to eight non-overlapping subnets, in the order given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Subnet>", into = "Vec<Subnet>")]
 pub struct Subnets(Vec<Subnet>);
@@ -209,17 +235,7 @@ impl TryFrom<Vec<Subnet>> for Subnets {
     type Error = SpecError;
 
     fn try_from(subnets: Vec<Subnet>) -> Result<Self, SpecError> {
-        match subnets.len() {
-            0 => return Err(SpecError::NoSubnet),
-            1..=Self::MAX => {}
-            given => {
-                return Err(SpecError::TooMany {
-                    what: "subnets",
-                    max: Self::MAX,
-                    given,
-                });
-            }
-        }
+        SpecError::limit("subnets", Self::MAX, subnets.len())?;
         for (index, a) in subnets.iter().enumerate() {
             if let Some(b) = subnets[index + 1..].iter().find(|b| a.overlaps(**b)) {
                 return Err(SpecError::SubnetsOverlap(*a, *b));
@@ -248,9 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn network_needs_one_to_eight_disjoint_subnets() {
+    fn network_has_up_to_eight_disjoint_subnets() {
         assert!(subnets(&["10.0.0.0/24", "10.0.1.0/24", "fd00::/64"]).is_ok());
-        assert_eq!(subnets(&[]), Err(SpecError::NoSubnet));
         let many: Vec<String> = (0..9).map(|n| format!("10.0.{n}.0/24")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         assert_eq!(

@@ -8,6 +8,8 @@ use utoipa::ToSchema;
 use super::endpoint::enabled;
 use crate::object::bounded::Bounded;
 pub use crate::types::dns_name::DnsName;
+use crate::types::prefix::Prefix;
+use crate::types::subnet::Subnet;
 
 /// DHCPv4, DHCPv6 and router advertisements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -35,6 +37,48 @@ pub struct Dhcp {
     /// always offered.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub default_route: bool,
+    /// Further IPv4 routes to offer.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<DhcpRoute>)]
+    pub routes: Bounded<DhcpRoute, 32>,
+    /// The subnets to serve; all if unset.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub subnets: Bounded<Subnet, 8>,
+    /// Whether to permit SLAAC in each /64 in which the endpoint has the EUI-64 address of its MAC address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub slaac: bool,
+}
+
+impl Dhcp {
+    /// Whether the subnet of an on-link address is served.
+    #[must_use]
+    pub fn serves(&self, address: IpAddr) -> bool {
+        self.subnets.is_empty() || self.subnets.iter().any(|it| it.contains(address))
+    }
+
+    /// A key that is set and needs cluster version 7.
+    pub(crate) fn recent_key(&self) -> Option<&'static str> {
+        let keys = [
+            (!self.default_route, "dhcp.defaultRoute"),
+            (!self.routes.is_empty(), "dhcp.routes"),
+            (!self.subnets.is_empty(), "dhcp.subnets"),
+            (self.slaac, "dhcp.slaac"),
+        ];
+        keys.into_iter().find_map(|(is_set, key)| is_set.then_some(key))
+    }
+}
+
+/// A classless static route (RFC 3442).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DhcpRoute {
+    /// The destination; 0.0.0.0/0 replaces the default route.
+    #[schema(value_type = String)]
+    pub prefix: Prefix,
+    /// The next hop, for the endpoints in its subnet. With 0.0.0.0, the prefix is on-link for all endpoints.
+    #[schema(value_type = String)]
+    pub via: Ipv4Addr,
 }
 
 /// The resolver at each subnet's router address.

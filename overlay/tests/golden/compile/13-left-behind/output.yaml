@@ -17,8 +17,6 @@ alpha:
       - fe80::ff:fe00:4
   hosts: {}
   conditions:
-    Network twin:
-    - 'SubnetOverlap: 10.0.0.128/25 overlaps 10.0.0.0/24 of network lan, which is older; remove one of them'
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
@@ -34,8 +32,6 @@ beta:
   stations: {}
   hosts: {}
   conditions:
-    Network twin:
-    - 'SubnetOverlap: 10.0.0.128/25 overlaps 10.0.0.0/24 of network lan, which is older; remove one of them'
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
@@ -51,8 +47,6 @@ gamma:
   stations: {}
   hosts: {}
   conditions:
-    Network twin:
-    - 'SubnetOverlap: 10.0.0.128/25 overlaps 10.0.0.0/24 of network lan, which is older; remove one of them'
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
     - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'

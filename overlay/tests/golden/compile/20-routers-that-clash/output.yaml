@@ -2,11 +2,11 @@ alpha:
   domain: red, Allow
   networks:
     dmz:
-      segment: vni 2, mtu 1430, router young
+      segment: vni 2, mtu 1430, router young, conntrack zone 3
     lan:
       segment: vni 1, mtu 1430, router old
     twin:
-      segment: vni 3, mtu 1430, router young
+      segment: vni 3, mtu 1430, router young, conntrack zone 3
   routers:
     old:
       mac: 2e:2b:7b:2d:ed:f5
@@ -23,11 +23,11 @@ alpha:
         - 10.1.0.1/24
         - fe80::c8e8:ccff:fe7b:cde8/128
         twin:
+        - 10.0.0.1/16
         - 10.2.0.1/24
         - fe80::c8e8:ccff:fe7b:cde8/128
       routes:
-        10.0.0.0/16: nobody
-        10.0.0.0/24: nobody
+        10.0.0.0/16: network twin
         10.1.0.0/24: network dmz
         10.2.0.0/24: network twin
   ports:
@@ -49,6 +49,8 @@ alpha:
       port: twin, vni 3, 02:00:00:00:00:03
       addresses:
       - 10.0.7.5/16
+      gateways:
+      - 10.0.0.1
       at: interface tap2
   stations:
     vni 1, 02:00:00:00:00:01:
@@ -68,8 +70,6 @@ alpha:
       - fe80::ff:fe00:3
   hosts: {}
   conditions:
-    Network twin:
-    - 'SubnetOverlap: 10.0.0.0/16 overlaps 10.0.0.0/24 of network lan, which is older; remove one of them'
     Endpoint c:
     - 'AddressPending: it has no address in 10.2.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'
     Endpoint thief:
