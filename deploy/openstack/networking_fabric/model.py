@@ -57,6 +57,10 @@ class Network:
         """Other networks exist outside Fabric, which only connects gateways to them."""
         return self.type in OVERLAY_TYPES
 
+    @property
+    def forwards(self) -> bool:
+        return self.is_overlay and self.enabled
+
 
 @dataclass(frozen=True)
 class AddressPair:
@@ -150,7 +154,7 @@ class Project:
 
     def connected_ports(self) -> list[Port]:
         """The ports that become endpoints. Leaving out unbound ones lets other ports list their addresses."""
-        usable = {network.id for network in self.networks.values() if network.is_overlay and network.enabled}
+        usable = {network.id for network in self.networks.values() if network.forwards}
         return [port for port in self.ports if port.host and port.enabled and port.network_id in usable]
 
     def interfaces_of(self, router: Router) -> list[RouterPort]:

@@ -106,7 +106,10 @@ class Reconciler:
                 applied.retry_delay = 0
                 return
         except (UnavailableError, RefusedError) as error:
-            LOG.warning("Domain %s was not applied, and will be tried again: %s", domain, error)
+            # The mirror lags at times. When it catches up, it schedules the domain at once.
+            is_lag = isinstance(error, RefusedError) and error.code == "precondition_failed"
+            level = logging.DEBUG if is_lag else logging.WARNING
+            LOG.log(level, "Domain %s was not applied, and will be tried again: %s", domain, error)
         except Exception:
             LOG.exception("Reconciling domain %s failed", domain)
         applied.retry_delay = min(2 * applied.retry_delay or 1, MAX_RETRY_DELAY)

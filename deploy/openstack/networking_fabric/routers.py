@@ -7,9 +7,9 @@ from .names import Key, Objects, Spec
 def render(project: Project, settings: Settings) -> Objects:
     objects: Objects = {}
     for router in project.routers.values():
-        interfaces = connected_interfaces(router, project)
+        interfaces = usable_interfaces(router, project)
         # Fabric has no router without a network.
-        if not interfaces:
+        if not interfaces or not router.enabled:
             continue
         subnets = project.subnets_of(interfaces)
         objects[Key("Router", router.id)] = {
@@ -28,11 +28,9 @@ def render(project: Project, settings: Settings) -> Objects:
     return objects
 
 
-def connected_interfaces(router: Router, project: Project) -> list[RouterPort]:
-    """The interfaces through which the router forwards."""
-    usable = {network.id for network in project.networks.values() if network.is_overlay and network.enabled}
-    ports = project.interfaces_of(router) if router.enabled else []
-    return [port for port in ports if port.enabled and port.addresses and port.network_id in usable]
+def usable_interfaces(router: Router, project: Project) -> list[RouterPort]:
+    ports = project.interfaces_of(router)
+    return [port for port in ports if port.enabled and port.addresses and project.networks[port.network_id].forwards]
 
 
 def routed_prefixes(router: Router, subnets: list[Subnet]) -> list[Prefix]:

@@ -32,10 +32,11 @@ def _statuses(project: Project, status_of: Callable[..., str | None]) -> Iterato
         status = status_of(Key("Endpoint", port.id))
         yield port, None if status == ACTIVE and not port.is_bound else status
     for router in project.routers.values():
-        connected = routers.connected_interfaces(router, project)
+        usable = routers.usable_interfaces(router, project)
+        # As with other drivers, a disabled router's interfaces stay up. DHCP and DNS still answer at their addresses.
+        keys = [Key("Router", router.id)] if router.enabled else []
         for interface in project.interfaces_of(router):
-            status = status_of(Key("Router", router.id), Key("Network", interface.network_id))
-            yield interface, status if interface in connected else DOWN
+            yield interface, status_of(*keys, Key("Network", interface.network_id)) if interface in usable else DOWN
         if router.gateway:
             yield router.gateway, status_of(Key("Gateway", router.id))
     ports = {port.id: port for port in project.ports}
