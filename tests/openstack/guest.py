@@ -1,0 +1,124 @@
+"""A network namespace in place of an instance, and the packets that the tests send from it."""
+
+import ctypes
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from ipaddress import IPv4Address
+
+import lab
+
+CLONE_NEWNET = 0x40000000
+TIMEOUT = 1
+
+
+def open_socket(namespace, family, kind=socket.SOCK_STREAM):
+    def create():
+        with open(f"/run/netns/{namespace}") as file:
+            assert ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET) == 0
+        return socket.socket(family, kind)
+
+    # The thread ends, and only the socket stays in the namespace.
+    with ThreadPoolExecutor(1) as thread:
+        created = thread.submit(create).result()
+    created.settimeout(TIMEOUT)
+    return created
+
+
+class Machine:
+    def __init__(self, namespace):
+        self.namespace = namespace
+
+    def ip(self, *commands):
+        lab.ip(self.namespace, *commands)
+
+    def run(self, *command):
+        return lab.run("ip", "netns", "exec", self.namespace, *command)
+
+    def pings(self, address):
+        command = ["ip", "netns", "exec", self.namespace, "ping", "-c1", f"-W{TIMEOUT}", address]
+        return subprocess.run(command, capture_output=True).returncode == 0
+
+    @contextmanager
+    def connection(self, server, address, port=8080, source=None):
+        """Both ends of a TCP connection."""
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        with ExitStack() as sockets:
+            listener = sockets.enter_context(open_socket(server.namespace, family))
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind(("", port))
+            listener.listen()
+            client = sockets.enter_context(open_socket(self.namespace, family))
+            client.bind((source or "", 0))
+            client.connect((address, port))
+            yield client, sockets.enter_context(listener.accept()[0])
+
+    def seen_by(self, server, address, port=8080, source=None):
+        """The source address at which a TCP connection arrives, or None if it does not."""
+        try:
+            with self.connection(server, address, port, source) as (_, accepted):
+                return accepted.getpeername()[0]
+        except OSError:
+            return None
+
+
+class Guest(Machine):
+    """Its eth0 is a bridge, so that a migration can move it from one host's veth to another's."""
+
+    def __init__(self, port, subnets):
+        super().__init__(f"{lab.ID}-{port['id'][:8]}")
+        self.port, self.tap = port, f"tap{port['id'][:11]}"
+        addresses = [fixed["ip_address"] for fixed in port["fixed_ips"]]
+        self.v4 = next((address for address in addresses if "." in address), None)
+        self.v6 = next((address for address in addresses if ":" in address), None)
+        # The lab removes the namespaces on its list, should the test be killed.
+        with (lab.STATE / "namespaces").open("a") as file:
+            print(self.namespace, file=file)
+        lab.run("ip", "netns", "add", self.namespace)
+        self.run("sysctl", "-qw", "net.ipv6.conf.default.accept_dad=0")
+        self.ip("link set lo up", f"link add eth0 address {port['mac_address']} up type bridge mcast_snooping 0")
+        for fixed, subnet in zip(port["fixed_ips"], subnets, strict=True):
+            self.ip(f"address add {fixed['ip_address']}/{subnet['cidr'].split('/')[1]} dev eth0")
+            if subnet["gateway_ip"]:
+                self.ip(f"route replace default via {subnet['gateway_ip']}")
+
+    def remove(self):
+        lab.run("ip", "netns", "delete", self.namespace)
+
+    def plug(self, host):
+        """Creates the port's interface on the host, as Nova does."""
+        self.ip(
+            f"link add {host} mtu 1430 type veth peer name {self.tap} mtu 1430 netns {lab.ID}-{host}",
+            f"link set {host} addrgenmode none",
+            f"link set {host} up",
+        )
+        lab.ip(f"{lab.ID}-{host}", f"link set {self.tap} up")
+
+    def unplug(self, host):
+        self.ip(f"link delete {host}")
+
+    def run_on(self, host, instead_of=None):
+        self.ip(*([f"link set {instead_of} nomaster"] if instead_of else []), f"link set {host} master eth0")
+
+    def dhcp_offer(self):
+        """The offered address and the options by number (RFC 2131), or None."""
+        mac = bytes.fromhex(self.port["mac_address"].replace(":", ""))
+        header = bytes([1, 1, 6, 0]) + b"test" + bytes([0, 0, 0x80, 0]) + bytes(16) + mac.ljust(208, b"\0")
+        discover = header + bytes([99, 130, 83, 99, 53, 1, 1, 55, 5, 1, 3, 6, 26, 121, 255])
+        with open_socket(self.namespace, socket.AF_INET, socket.SOCK_DGRAM) as client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+            client.bind(("", 68))
+            client.sendto(discover.ljust(300, b"\0"), ("255.255.255.255", 67))
+            try:
+                offer = client.recv(1500)
+            except TimeoutError:
+                return None
+        options, rest = {"address": str(IPv4Address(offer[16:20]))}, offer[240:]
+        while rest[0] != 255:
+            options[rest[0]], rest = rest[2 : 2 + rest[1]], rest[2 + rest[1] :]
+        return options
+
+
+outside = Machine(lab.OUTSIDE)

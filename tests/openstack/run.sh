@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Tests the Neutron driver with real packets, in a lab of its own. Needs root.
+# usage: run.sh [UNITTEST-ARGUMENT…], such as -k floating. With FABRIC_LAB=ID it uses that running lab instead.
+set -euo pipefail
+
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+lab() { "$here/../../deploy/lab.sh" --id "$FABRIC_LAB" "$@"; }
+
+if [[ -z ${FABRIC_LAB:-} ]]; then
+    export FABRIC_LAB=t$$-os
+    trap 'lab down' EXIT
+    lab openstack up
+fi
+lab openstack exec -- python -B -W ignore -m unittest discover --verbose --start-directory "$here" "$@"

@@ -1,0 +1,96 @@
+"""Each hook refuses with a reason that reaches the user. The package's own tests cover each limit."""
+
+from contextlib import contextmanager
+
+import lab
+from case import Case
+from cloud import Refused, admin, public_network
+
+
+class Refusals(Case):
+    @contextmanager
+    def refused(self, reason, status=400):
+        with self.assertRaisesRegex(Refused, f"Not supported by Fabric: .*{reason}") as caught:
+            yield
+        self.assertEqual(caught.exception.status, status)
+
+    def test_networks_and_subnets(self):
+        network = self.network("10.0.0.0/24")
+        with self.refused("MTU"):
+            self.network(mtu=1000)
+        with self.refused("MTU"):
+            self.tenant.update("network", network, mtu=1000)
+        with self.refused("external network of the type flat"):
+            admin().update("network", public_network(), **{"router:external": False})
+        with self.refused("prefix length"):
+            self.subnet(network, "fd00::/124")
+        with self.refused("next hop"):
+            route = {"destination": "10.7.0.0/16", "nexthop": "10.8.0.1"}
+            self.tenant.update("subnet", network["subnets"][0], host_routes=[route])
+        for number in range(1, 8):
+            self.subnet(network, f"10.0.{number}.0/24")
+        with self.refused("8 subnets"):
+            self.subnet(network, "10.0.8.0/24")
+        self.assertEqual(len(self.tenant.list("subnet", network_id=network["id"])), 8)
+
+    def test_ports(self):
+        network = self.network("10.0.0.0/24")
+        with self.refused("VNIC type"):
+            self.port(network, **{"binding:vnic_type": "direct"})
+        with self.refused("DHCP options"):
+            self.port(network, extra_dhcp_opts=[{"opt_name": "mtu", "opt_value": "1300"}])
+        with self.refused("flat network"):
+            admin().create("port", network_id=public_network()["id"], **{"binding:host_id": "fab1"})
+
+        virtual, bound = self.port(network), self.bind(self.port(network), "fab1")
+        holder = self.port(network, allowed_address_pairs=[{"ip_address": virtual["fixed_ips"][0]["ip_address"]}])
+        with self.refused("bound port"):
+            self.bind(virtual, "fab1")
+        with self.refused("bound port"):
+            pairs = [{"ip_address": bound["fixed_ips"][0]["ip_address"] + "/32"}]
+            self.tenant.update("port", holder, allowed_address_pairs=pairs)
+        self.tenant.update("port", holder, allowed_address_pairs=[{"ip_address": "10.0.0.0/24"}])
+        with self.refused("router's address"):
+            self.router(network)
+
+    def test_security_groups(self):
+        with self.refused("stateful", 409):
+            self.tenant.create("security_group", name="stateless", stateful=False)
+        group = self.group()
+        with self.refused("stateful", 409):
+            self.tenant.update("security_group", group, stateful=False)
+        with self.refused("TCP, UDP and SCTP"):
+            self.rule(group, 80, protocol="dccp")
+
+    def test_routers(self):
+        network = self.network("10.0.0.0/24")
+        router, second = self.router(network, gateway=True), self.router()
+        port = self.port(network)
+        with self.refused("only one router"):
+            self.tenant.act("router", second, "add_router_interface", port_id=port["id"])
+        self.assertEqual(self.tenant.get("port", port)["device_id"], "")
+        with self.refused("internal IPv4 subnet"):
+            self.tenant.update("router", router, routes=[{"destination": "10.7.0.0/16", "nexthop": "203.0.113.1"}])
+        with self.refused("external address"):
+            self.network("203.0.113.0/24")
+
+        overlay = self.network("10.5.0.0/24")
+        admin().update("network", overlay, **{"router:external": True})
+        with self.refused("type flat"):
+            self.tenant.update("router", second, external_gateway_info={"network_id": overlay["id"]})
+
+        foreign = self.new_tenant().create("router")
+        with self.refused("same project"):
+            admin().act("router", foreign, "add_router_interface", subnet_id=overlay["subnets"][0]["id"])
+
+    def test_untranslated_subnets_must_be_unique(self):
+        info = {"network_id": public_network()["id"], "enable_snat": False}
+        admin().update("router", self.router(self.network("10.0.0.0/24")), external_gateway_info=info)
+        self.tenant = self.new_tenant()
+        router = self.router(self.network("10.0.0.0/25"), gateway=True)
+        with self.refused("without SNAT"):
+            admin().update("router", router, external_gateway_info=info)
+
+    def test_the_client_prints_the_reason(self):
+        with self.assertRaisesRegex(AssertionError, "Not supported by Fabric: the MTU must be from 1280"):
+            lab.run("openstack", "network", "create", "--mtu", 1000, "small")
