@@ -1,6 +1,7 @@
 //! Handles to the parts of a running node, and waiting until it has applied a write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 use datapath::Datapath;
 use membership::id::{Label, NodeId, Scope};
@@ -9,6 +10,7 @@ use overlay::name::DomainName;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 
+use crate::api::types::edge::Report;
 use crate::api::types::error::ApiError;
 use crate::packages::Packages;
 use crate::reconcile::Handle;
@@ -22,7 +24,11 @@ pub(crate) struct Context {
     pub(crate) views: ViewReader,
     pub(crate) reconcile: Handle,
     pub(crate) packages: Packages,
+    /// Each host's last report of its gateways, and when it arrived.
+    pub(crate) gateway_reports: Arc<Mutex<BTreeMap<NodeId, GatewayReports>>>,
 }
+
+pub(crate) type GatewayReports = (Instant, Arc<[Report]>);
 
 impl Context {
     /// Waits until the writes that `marks` identify are applied on this host. Returns false at the deadline.

@@ -102,6 +102,10 @@ pub trait Backend: Send + Sync + 'static {
     -> Result<FunctionRemoved, ApiError>;
     /// The objects of a kind in a domain (`None` for all domains), sorted by domain and name.
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError>;
+    /// Like [`Self::list`], but status that comes from other hosts may be a second old.
+    async fn list_cached(&self, kind: Kind, domain: &Label) -> Result<Vec<Object>, ApiError> {
+        self.list(kind, Some(domain)).await
+    }
     /// Yields all domains, and from then on those whose records or applied state have changed.
     fn changed_domains(&self) -> Result<BoxStream<'static, BTreeSet<Label>>, ApiError> {
         Err(ApiError::refused("this server cannot watch"))

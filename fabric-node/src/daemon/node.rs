@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -60,8 +61,8 @@ pub(super) struct Node {
 
 impl Node {
     /// Adds the status that does not come from the objects' records.
-    async fn complete_status(&self, kind: Kind, objects: &mut [Object]) {
-        gateway::status::complete(&self.objects.context, kind, objects).await;
+    async fn complete_status(&self, kind: Kind, objects: &mut [Object], max_age: Duration) {
+        gateway::status::complete(&self.objects.context, kind, objects, max_age).await;
         function::status::add_step_status(&self.objects.context, kind, objects).await;
         encryption::add_conditions(&self.status, kind, objects);
         let names = self.views.node_names();
@@ -147,7 +148,13 @@ impl Backend for Node {
 
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
         let mut objects = read::list(&self.objects, kind, domain)?;
-        self.complete_status(kind, &mut objects).await;
+        self.complete_status(kind, &mut objects, Duration::ZERO).await;
+        Ok(objects)
+    }
+
+    async fn list_cached(&self, kind: Kind, domain: &Label) -> Result<Vec<Object>, ApiError> {
+        let mut objects = read::list(&self.objects, kind, Some(domain))?;
+        self.complete_status(kind, &mut objects, Duration::from_secs(1)).await;
         Ok(objects)
     }
 
@@ -157,7 +164,8 @@ impl Backend for Node {
 
     async fn describe(&self, kind: Kind, domain: &Label, name: &Label, programmed: bool) -> Result<Object, ApiError> {
         let mut object = read::describe(&self.objects, kind, domain, name, programmed).await?;
-        self.complete_status(kind, std::slice::from_mut(&mut object)).await;
+        self.complete_status(kind, std::slice::from_mut(&mut object), Duration::ZERO)
+            .await;
         if kind == Kind::Domain && self.objects.membership.upgrade().agreed >= 7 {
             self.agent
                 .add_usage(domain, &self.objects.context.hosts(domain), &mut object.status)
@@ -307,7 +315,7 @@ impl Backend for Node {
     }
 
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError> {
-        let ttl = std::time::Duration::from_secs(request.ttl_s);
+        let ttl = Duration::from_secs(request.ttl_s);
         tracing::info!(author = %author, uses = request.uses, ttl_s = request.ttl_s, "a join token is made");
         let made = self.views.membership.create_token(request.uses, ttl).await;
         let token = made.map_err(|error| token_error(&error, &self.views.node_names()))?;

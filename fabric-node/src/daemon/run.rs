@@ -188,6 +188,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
     let refusals: Arc<Refusals> = Arc::default();
     let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
     let context = context.get_or_init(|| Context {
+        gateway_reports: Arc::default(),
         membership: membership.clone(),
         views: sight.clone(),
         reconcile: reconcile.clone(),

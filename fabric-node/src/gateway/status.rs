@@ -1,14 +1,16 @@
 //! Adds the live status to gateways, floating IPs and load balancers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use membership::id::Label;
+use membership::id::{Label, NodeId};
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::backends::{Backend, BackendState, Health};
 use overlay::forwarding::edge::NodeState;
 use overlay::object::Kind;
+use tokio::time::Instant;
 
 use crate::api::types::edge::{BackendStatus, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
@@ -18,10 +20,11 @@ use crate::rpc::Client;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain.
-pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object]) {
+/// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain. A host is not asked
+/// again within `max_age`.
+pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object], max_age: Duration) {
     match kind {
-        Kind::Gateway => gateways(context, objects).await,
+        Kind::Gateway => gateways(context, objects, max_age).await,
         Kind::FloatingIP | Kind::LoadBalancer => objects
             .chunk_by_mut(|a, b| a.domain == b.domain)
             .for_each(|it| _ = from_replica(context, kind, it)),
@@ -30,28 +33,17 @@ pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Objec
 }
 
 /// Fetches the gateways' status from the hosts by RPC, because port use and failover state are not replicated.
-async fn gateways(context: &Context, objects: &mut [Object]) {
-    let hosts: BTreeSet<_> = objects
-        .iter()
-        .filter_map(|it| it.domain.parse().ok())
-        .flat_map(|it| context.hosts(&it))
-        .collect();
-    let answers = join_all(
-        hosts
-            .iter()
-            .map(|host| Client::new(context, *host, RPC_TIMEOUT).gateways()),
-    )
-    .await;
+async fn gateways(context: &Context, objects: &mut [Object], max_age: Duration) {
+    let domains: BTreeSet<Label> = objects.iter().filter_map(|it| it.domain.parse().ok()).collect();
+    let hosts = Vec::from_iter(BTreeSet::from_iter(domains.iter().flat_map(|it| context.hosts(it))));
+    let answers = join_all(hosts.iter().map(|host| fetch_reports(context, *host, max_age))).await;
     let mut reports: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (host, answer) in node_names(&Vec::from_iter(hosts), &context.views.node_names())
-        .into_iter()
-        .zip(answers)
-    {
-        for report in answer.unwrap_or_default() {
+    for (host, answer) in node_names(&hosts, &context.views.node_names()).into_iter().zip(answers) {
+        for report in answer.iter().filter(|it| domains.contains(&it.domain)) {
             reports
                 .entry((report.domain.to_string(), report.gateway.to_string()))
                 .or_default()
-                .push((host.clone(), report));
+                .push((host.clone(), report.clone()));
         }
     }
     for object in objects {
@@ -62,6 +54,20 @@ async fn gateways(context: &Context, objects: &mut [Object]) {
                 .unwrap_or_default(),
         );
     }
+}
+
+/// A host that does not answer has no reports.
+async fn fetch_reports(context: &Context, host: NodeId, max_age: Duration) -> Arc<[Report]> {
+    let cache = || context.gateway_reports.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, reports)) = cache().get(&host).filter(|(at, _)| at.elapsed() < max_age) {
+        return reports.clone();
+    }
+    let reports = Client::new(context, host, RPC_TIMEOUT).gateways().await;
+    let reports = Arc::<[Report]>::from(reports.unwrap_or_default());
+    if !max_age.is_zero() {
+        cache().insert(host, (Instant::now(), reports.clone()));
+    }
+    reports
 }
 
 fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {

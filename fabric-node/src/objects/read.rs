@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use membership::id::{Label, NodeId, Scope};
-use membership::record::Fact;
+use membership::record::{Fact, Key};
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
 use overlay::compile::networks;
@@ -38,13 +38,22 @@ pub(crate) fn list(store: &ObjectStore, kind: Kind, domain: Option<&Label>) -> R
     let reader = Reader::new(store);
     let mut objects = Vec::new();
     for name in &domains {
-        match reader.domain(name) {
+        match blocking(|| store.views.read_matching(name, |key| concerns(kind, key)).view) {
             Some(view) => objects.extend(reader.objects(name, &view, kind, None)),
             None if domain.is_some() => return Err(domain_not_found(name)),
             None => {}
         }
     }
     Ok(objects)
+}
+
+/// Whether a list of this kind needs the record in its view. The others make up most of a large domain.
+fn concerns(kind: Kind, key: &Key) -> bool {
+    match Kind::ALL.into_iter().find(|it| it.as_str() == &*key.kind) {
+        Some(Kind::Domain | Kind::Network) => true,
+        Some(Kind::SecurityPolicy) => false,
+        _ => kind == Kind::Endpoint,
+    }
 }
 
 /// Describes one object. With `programmed`, also asks the domain's hosts whether they have applied it.

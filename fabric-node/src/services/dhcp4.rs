@@ -104,11 +104,8 @@ fn ipv4(addresses: &[IpAddr]) -> Option<Vec<Ipv4Addr>> {
 
 /// The routes for a lease, the most important first, starting with the default route. A prefix is listed only once.
 fn routes(workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) -> Vec<(Ipv4Net, Ipv4Addr)> {
-    // A server outside the subnet has a link-local address, which the client must be told is on-link.
-    let to_services = Some(server)
-        .filter(|it| lease.contains(it))
-        .unwrap_or(Ipv4Addr::UNSPECIFIED);
-    let services = to_services.is_unspecified().then_some(server.into()).into_iter();
+    // These routes are on-link, so that they stay valid when a subnet gains or loses its router address.
+    let services = (!lease.contains(&server)).then_some(server.into()).into_iter();
     let services = services.chain(workload.network.services.metadata_addresses().iter().copied());
     let configured = dhcp
         .routes
@@ -118,7 +115,7 @@ fn routes(workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) ->
     let routed = default.into_iter().chain(workload.port.options.routes.iter().copied());
     let routed = routed.filter(|_| workload.port.gateways.contains(&server.into()));
     let all = services
-        .map(|address| (IpNet::from(address), to_services))
+        .map(|address| (IpNet::from(address), Ipv4Addr::UNSPECIFIED))
         .chain(configured.map(|it| (it.prefix.net(), it.via)))
         .chain(routed.map(|prefix| (prefix, server)));
     let mut seen = HashSet::new();

@@ -101,7 +101,7 @@ impl Check<'_> {
         for &(endpoint, spec) in self.lookup.endpoints_of(name) {
             if self.before.endpoints.get(endpoint) == Some(spec) {
                 let allowed = spec.allowed_addresses.iter();
-                let allowed = allowed.filter_map(|it| Some(given.router_address_in(*it)?.0));
+                let allowed = allowed.filter_map(|it| it.host_address());
                 used.extend(
                     spec.addresses
                         .iter()

@@ -28,7 +28,7 @@ pub struct Catalogue {
     pub(super) externals: Externals,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
-    /// The cluster is too old for overlapping subnets in a domain.
+    /// The cluster is too old for overlapping subnets in a domain, and for allowed prefixes around a router address.
     pub disjoint_subnets: bool,
     /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
     pub small_policies: bool,

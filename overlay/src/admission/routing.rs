@@ -67,7 +67,9 @@ impl Check<'_> {
     ) {
         for &prefix in given.allowed_addresses.iter() {
             let source = Source(prefix);
-            if let Some((gateway, subnet)) = network.router_address_in(prefix) {
+            // The router keeps its address within a wider prefix, but earlier releases ignore such a prefix.
+            let is_exclusive = prefix.host_address().is_some() || self.catalogue.disjoint_subnets;
+            if let Some((gateway, subnet)) = network.router_address_in(prefix).filter(|_| is_exclusive) {
                 let rule = Rule::SourceOfGateway {
                     prefix: source,
                     gateway,

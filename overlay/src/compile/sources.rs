@@ -41,7 +41,7 @@ fn conflict(
 ) -> Option<Cause> {
     let source = Source(prefix);
     let network = view.networks.get(endpoint.network)?;
-    if let Some((gateway, subnet)) = network.spec.router_address_in(prefix) {
+    if let Some((gateway, subnet)) = prefix.host_address().and(network.spec.router_address_in(prefix)) {
         return Some(Cause::PrefixOfGateway {
             prefix: source,
             gateway,

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::condition::Conditions;
 pub use self::condition_reason::ConditionReason;
 use self::edge::Edge;
+pub(crate) use self::workload::SERVICE_LINK_LOCAL_V4;
 pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;

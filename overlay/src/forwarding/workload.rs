@@ -17,8 +17,8 @@ use crate::types::subnet::Subnet;
 
 /// The source of router advertisements and DHCPv6 replies on every host.
 pub const SERVICE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-/// Where DHCP and DNS answer in an unrouted IPv4 subnet. RFC 3927 keeps hosts from choosing it.
-const SERVICE_LINK_LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 255, 1);
+/// Where DHCP and DNS answer in IPv4, also without a router address. RFC 3927 keeps hosts from choosing it.
+pub(crate) const SERVICE_LINK_LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 255, 1);
 
 /// The services of a segment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -138,6 +138,19 @@ fn unrouted(lab: &Lab) -> Result<()> {
     drops(tenant, "fab2", FAR, "unroutable", || {
         ensure!(output(&far.netns, "ping", "-c 1 -W 1 10.1.0.12").is_err());
         Ok(())
+    })?;
+
+    // The leased resolver keeps answering once the subnet is routed. An allowed prefix may cover the router's address.
+    let routed = lan("routerAddresses: [10.1.0.254, 'fd01::'], dns: true");
+    tenant.apply(&[routed, CLIENT.endpoint("allowedAddresses: [10.1.0.0/24]")])?;
+    let answer = output(&gateway.netns, "dig", "+short @169.254.255.1 far.unrouted.internal")?;
+    contains(&answer, &["10.2.0.13"])?;
+    peer.netns.ip("address add 10.1.0.77/32 dev eth0")?;
+    reaches(&gateway.netns, &peer.netns, &["10.1.0.77".parse()?])?;
+    peer.netns.ip("address add 10.1.0.254/32 dev eth0")?;
+    drops(tenant, "fab1", CLIENT, "source_address", || {
+        ensure!(output(&peer.netns, "ping", "-c 1 -W 1 -I 10.1.0.254 10.1.0.1").is_err());
+        Ok(())
     })
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod nodes;
 mod observe;
 pub mod openapi;
 pub(crate) mod quarantine;
+mod refresh;
 pub(crate) mod upgrade;
 mod users;
 mod watch;

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::{self, Certificate};
+use super::refresh::Refresh;
 use super::{Daemon, kind_of, label, query};
 use crate::api::backend::{Author, Backend};
 use crate::api::disconnect::Closing;
@@ -28,10 +29,6 @@ use crate::shares::Semaphores;
 
 /// The longest time without a line.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Some status, such as a node's liveness, changes without a notification. All objects are therefore read again at this
-/// interval, or less often if that would take more than a fiftieth of the time.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-const REFRESH_SHARE: u32 = 50;
 
 /// Makes the watches of one editor or viewer take turns.
 pub(super) type Turns = Arc<Semaphores<Label>>;
@@ -50,7 +47,7 @@ struct Watch {
     hasher: RandomState,
     /// When the next batch is due at the latest. `None` before the first.
     heartbeat_at: Option<Instant>,
-    refresh_at: Instant,
+    refresh: Refresh,
     end_at: Option<Instant>,
 }
 
@@ -91,7 +88,7 @@ pub(super) async fn watch(
         sent: BTreeMap::new(),
         hasher: RandomState::new(),
         heartbeat_at: None,
-        refresh_at: Instant::now() + REFRESH_INTERVAL,
+        refresh: Refresh::new(Instant::now()),
         end_at: ask.seconds.map(|it| Instant::now() + Duration::from_secs(it.into())),
     };
     let Closing(closing) = extensions.get().cloned().unwrap_or_default();
@@ -107,7 +104,12 @@ impl Watch {
     async fn next_batch(&mut self) -> Option<Vec<u8>> {
         let mut lines = Vec::new();
         loop {
-            let (domains, is_refresh) = self.wait().await?;
+            let mut domains = self.wait().await?;
+            if self.heartbeat_at.is_some() {
+                self.refresh.note_changes(&domains, Instant::now());
+            }
+            let stale = self.refresh.next(Instant::now(), self.sent.keys().map(|(it, _)| it));
+            domains.extend(stale.clone());
             if access::is_revoked(&*self.daemon, &self.author, &self.certificate) {
                 return None;
             }
@@ -119,8 +121,8 @@ impl Watch {
                 }
             }
             let took = begun.elapsed();
-            if is_refresh {
-                self.refresh_at = Instant::now() + REFRESH_INTERVAL.max(took * REFRESH_SHARE);
+            if stale.is_some() {
+                self.refresh.charge(took / domains.len() as u32);
             }
             // The pause keeps a watch of a large, busy domain from taking a whole CPU.
             tokio::spawn(async move {
@@ -135,18 +137,17 @@ impl Watch {
         }
     }
 
-    /// Returns the domains to read, and whether this is the periodic refresh.
-    async fn wait(&mut self) -> Option<(BTreeSet<Label>, bool)> {
+    /// Returns the changed domains, or none if a refresh or a heartbeat is due.
+    async fn wait(&mut self) -> Option<BTreeSet<Label>> {
         let Some(heartbeat_at) = self.heartbeat_at else {
             let all = self.changes.next().await?;
-            return Some((self.visible(all), false));
+            return Some(self.visible(all));
         };
         tokio::select! {
             biased;
             () = sleep_until(self.end_at.unwrap_or(heartbeat_at)), if self.end_at.is_some() => None,
-            () = sleep_until(self.refresh_at) => Some((self.sent.keys().map(|(it, _)| it.clone()).collect(), true)),
-            changed = self.changes.next() => Some((self.visible(changed?), false)),
-            () = sleep_until(heartbeat_at) => Some((BTreeSet::new(), false)),
+            changed = self.changes.next() => Some(self.visible(changed?)),
+            () = sleep_until(heartbeat_at.min(self.refresh.due())) => Some(BTreeSet::new()),
         }
     }
 
@@ -157,7 +158,7 @@ impl Watch {
 
     /// Adds an event for each object of a kind that differs from what was sent.
     async fn compare(&mut self, domain: &Label, kind: Kind, lines: &mut Vec<u8>) -> Result<(), ApiError> {
-        let objects = match self.daemon.list(kind, Some(domain)).await {
+        let objects = match self.daemon.list_cached(kind, domain).await {
             Err(error) if error.code == Code::NotFound => Vec::new(),
             listed => listed?,
         };

@@ -52,7 +52,6 @@ fn conflicting_routers_and_allowed_addresses_are_refused() {
         (
             "{kind: Endpoint, domain: red, name: e, spec: {network: dmz, addresses: [10.1.0.8], allowedAddresses: [10.1.0.1, 10.1.0.0/25, 10.1.0.128/25, 10.1.0.9, 10.1.0.7/32, 10.7.0.0/16]}}",
             &[
-                "0 spec.allowedAddresses: 10.1.0.0/25 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
                 "0 spec.allowedAddresses: 10.1.0.1 holds 10.1.0.1, which is reserved for the gateway of 10.1.0.0/24",
                 "0 spec.allowedAddresses: 10.1.0.9 is already assigned to endpoint out",
             ],

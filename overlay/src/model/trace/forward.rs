@@ -46,7 +46,8 @@ impl Tracer {
     fn local(&self, path: Path, from: Workload<'_>) -> Vec<Path> {
         let (to, services) = (path.tuple.destination, &from.segment.services);
         let is_service = services.subnets.iter().any(|it| services.address(*it) == to.ip())
-            || services.metadata_addresses().contains(&to.ip());
+            || services.metadata_addresses().contains(&to.ip())
+            || is_link_local(to.ip());
         let balancer = self.names.get(&to.ip()).map(|it| (Kind::LoadBalancer, it));
         match (path.tuple.protocol, to.port()) {
             (1 | 58, _) => path.end(balancer, "answered on this host".into()),

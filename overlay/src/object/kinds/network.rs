@@ -120,8 +120,7 @@ impl NetworkSpec {
         self.subnets.iter().copied().find(|subnet| subnet.contains(address))
     }
 
-    /// Returns the router address and subnet if `prefix` lies within a subnet and covers its router address. A wider
-    /// prefix, such as 0.0.0.0/0, does not conflict, because an address's exact owner takes precedence over prefixes.
+    /// Returns the router address and subnet if `prefix` lies within a subnet and covers its router address.
     #[must_use]
     pub fn router_address_in(&self, prefix: Prefix) -> Option<(IpAddr, Subnet)> {
         let parted = self.routed_subnets().filter(|it| it.net().contains(&prefix.net()));

@@ -30,12 +30,12 @@ alpha:
       - 10.0.0.6
       - fe80::ff:fe00:2
       prefixes:
+      - 10.0.0.0/24
+      - 10.0.0.0/29
       - 10.0.0.9/32
   hosts: {}
   conditions:
     Endpoint old:
     - 'PrefixOfOther: 10.0.0.6 belongs to endpoint young: this endpoint may not send from it; change spec.allowedAddresses'
     Endpoint young:
-    - 'PrefixOfGateway: 10.0.0.0/24 holds 10.0.0.1, which is reserved for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
-    - 'PrefixOfGateway: 10.0.0.0/29 holds 10.0.0.1, which is reserved for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
     - 'PrefixOfGateway: 10.0.0.1 holds 10.0.0.1, which is reserved for the gateway of 10.0.0.0/24: this endpoint may not send from it; change spec.allowedAddresses'
