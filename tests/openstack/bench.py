@@ -24,6 +24,7 @@ def large_project(database):
     """The ports are written with SQL, because the API would take half an hour for all of them."""
     case = Case()
     case.tenant = case.new_tenant()
+    admin().update("quota", {"id": case.tenant.project_id}, port=-1)
     network = case.network()
     pool = {"start": "10.0.0.2", "end": "10.0.9.254"}
     network["subnets"] = [subnet := case.subnet(network, "10.0.0.0/16", allocation_pools=[pool])]

@@ -101,6 +101,16 @@ class Guest(Machine):
     def run_on(self, host, instead_of=None):
         self.ip(*([f"link set {instead_of} nomaster"] if instead_of else []), f"link set {host} master eth0")
 
+    def resolves(self, server, name):
+        """The address in an answer with one A record (RFC 1035), or None."""
+        labels = b"".join(bytes([len(label)]) + label.encode() for label in [*name.split("."), ""])
+        with open_socket(self.namespace, socket.AF_INET, socket.SOCK_DGRAM) as client:
+            client.sendto(bytes([0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]) + labels + bytes([0, 1, 0, 1]), (server, 53))
+            try:
+                return str(IPv4Address(client.recv(512)[-4:]))
+            except TimeoutError:
+                return None
+
     def dhcp_offer(self):
         """The offered address and the options by number (RFC 2131), or None."""
         mac = bytes.fromhex(self.port["mac_address"].replace(":", ""))

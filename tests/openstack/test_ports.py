@@ -86,6 +86,25 @@ class Ports(Case):
         self.tenant.update("subnet", subnet, enable_dhcp=False)
         eventually(guest.dhcp_offer, None)
 
+    def test_lease_has_a_resolver_that_does_not_depend_on_the_router(self):
+        network = self.network("10.0.0.0/24")
+        guest, router = self.boot(network, "fab1"), self.router()
+        name = f"{guest.port['id']}.{self.tenant.domain}.internal"
+        guest.ip("route add 169.254.255.1 dev eth0")
+
+        def assert_resolves():
+            eventually(lambda: (guest.dhcp_offer() or {}).get(6), socket.inet_aton("169.254.255.1"))
+            self.assertIn(bytes([32, 169, 254, 255, 1, 0, 0, 0, 0]), guest.dhcp_offer()[121])
+            eventually(lambda: guest.resolves("169.254.255.1", name), guest.v4)
+
+        assert_resolves()
+        interface = self.connect(router, network["subnets"][0])
+        eventually(lambda: guest.pings("10.0.0.1"))
+        assert_resolves()
+        self.tenant.act("router", router, "remove_router_interface", port_id=interface["id"])
+        eventually(lambda: guest.pings("10.0.0.1"), False)
+        assert_resolves()
+
     def test_slaac_gives_the_ports_address(self):
         network = self.network()
         guest = self.boot(network, "fab1")
@@ -96,7 +115,7 @@ class Ports(Case):
         self.await_status(self.connect(self.router(), subnet), "ACTIVE")
         guest.ip("link set eth0 down", "link set eth0 up")
         eventually(lambda: address in guest.run("ip", "-6", "address", "show", "dynamic"))
-        eventually(lambda: guest.pings("fd00:1::1"))
+        eventually(lambda: guest.pings(subnet["gateway_ip"]))
 
     def test_shared_network(self):
         network = self.network("10.0.0.0/24")

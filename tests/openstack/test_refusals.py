@@ -49,7 +49,7 @@ class Refusals(Case):
         with self.refused("bound port"):
             pairs = [{"ip_address": bound["fixed_ips"][0]["ip_address"] + "/32"}]
             self.tenant.update("port", holder, allowed_address_pairs=pairs)
-        self.tenant.update("port", holder, allowed_address_pairs=[{"ip_address": "10.0.0.0/24"}])
+        self.tenant.update("port", holder, allowed_address_pairs=[{"ip_address": "10.0.0.1"}])
         with self.refused("router's address"):
             self.router(network)
 
@@ -69,6 +69,9 @@ class Refusals(Case):
         with self.refused("only one router"):
             self.tenant.act("router", second, "add_router_interface", port_id=port["id"])
         self.assertEqual(self.tenant.get("port", port)["device_id"], "")
+        (interface,) = self.tenant.list("port", device_id=router["id"], network_id=network["id"])
+        with self.assertRaisesRegex(Refused, "^400"):
+            self.tenant.update("port", interface, fixed_ips=[{"ip_address": "10.0.0.254"}])
         with self.refused("internal IPv4 subnet"):
             self.tenant.update("router", router, routes=[{"destination": "10.7.0.0/16", "nexthop": "203.0.113.1"}])
         with self.refused("external address"):

@@ -36,6 +36,8 @@ class Security(Case):
         self.rule(group, 8081, direction="egress")
         self.assert_reaches(client, server, server.v4, port=8081)
         self.assert_blocked(client, server, server.v4)
+        self.rule(group, direction="egress", protocol="0")
+        self.assert_reaches(client, server, server.v4)
 
     def test_remote_group_follows_its_members(self):
         clients = self.group()
@@ -91,6 +93,15 @@ class Security(Case):
             self.assert_reaches(holder, peer, peer.v4, source=virtual)
             self.assert_reaches(peer, holder, virtual)
             holder.ip(f"address flush dev eth0 to {virtual}")
+
+    def test_address_pair_of_the_whole_subnet(self):
+        self.router(self.lan)
+        guest, peer = self.boot(self.lan, "fab1"), self.boot(self.lan, "fab2", fixed_ips=[{"ip_address": "fd00::1"}])
+        guest.ip("address add fd00::77:77/64 dev eth0")
+        self.tenant.update("port", guest.port, allowed_address_pairs=[{"ip_address": "fd00::/64"}])
+        self.assert_reaches(guest, peer, peer.v6, source="fd00::77:77")
+        self.assert_reaches(peer, guest, "fd00::77:77")
+        eventually(lambda: peer.pings("fd00::"))
 
     def test_address_pair_with_another_mac(self):
         guest, peer = self.boot(self.lan, "fab1"), self.boot(self.lan, "fab2")

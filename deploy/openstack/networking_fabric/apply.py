@@ -3,6 +3,7 @@
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
 from .client import Node, RefusedError
 from .mirror import Contents
@@ -55,6 +56,15 @@ def apply(node: Node, domain: str, owner: str, rendered: Objects, stored: Conten
     return outcome
 
 
+def amend(node: Node, domain: str, owner: str, changed: Objects, last: Outcome) -> Outcome | None:
+    """Applies only these objects, which is much faster in a large domain. None if Fabric refuses any."""
+    manifests = [_manifest(domain, key, spec) for key, spec in changed.items()]
+    try:
+        return Outcome(last.versions | _versions(node.apply({"owner": owner, "objects": manifests})))
+    except RefusedError:
+        return None
+
+
 @dataclass
 class _Attempt:
     """Repeats an apply without the objects that Fabric refuses, until it accepts the rest."""
@@ -72,7 +82,7 @@ class _Attempt:
             keys = list(self.objects)
             request = {"owner": self.owner, "prune": self.prune, "objects": [self._manifest(key) for key in keys]}
             try:
-                applied = self.node.apply(request)["objects"]
+                return Outcome(_versions(self.node.apply(request)), self.refused)
             except RefusedError as error:
                 if error.code == "refused" and self.prune:
                     self._delete_singly()
@@ -81,11 +91,9 @@ class _Attempt:
                         self._give_up(key, reason)
                 else:
                     raise
-            else:
-                return Outcome({Key(it["kind"], it["name"]): it["version"] for it in applied}, self.refused)
 
     def _manifest(self, key: Key) -> Spec:
-        manifest = {"kind": key.kind, "domain": self.domain, "name": key.name, "spec": self.objects[key]}
+        manifest = _manifest(self.domain, key, self.objects[key])
         if key.kind == "Domain" and key in self.stored:
             # The spec is a copy, which must not undo a change that the operator has made since.
             manifest["version"] = self.stored[key].version
@@ -116,6 +124,14 @@ class _Attempt:
             except RefusedError as error:
                 if error.code != "not_found":
                     self.refused.setdefault(key, str(error))
+
+
+def _manifest(domain: str, key: Key, spec: Spec) -> Spec:
+    return {"kind": key.kind, "domain": domain, "name": key.name, "spec": spec}
+
+
+def _versions(applied: dict[str, Any]) -> dict[Key, str]:
+    return {Key(it["kind"], it["name"]): it["version"] for it in applied["objects"]}
 
 
 def _blamed(error: RefusedError, keys: list[Key]) -> dict[Key, str]:

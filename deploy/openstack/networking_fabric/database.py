@@ -107,7 +107,7 @@ def rule_of(fields: Any, group_prefixes: tuple[Prefix, ...] | None = None) -> Ru
     """Converts a mapping with Neutron's fields of a rule."""
     version = 4 if fields["ethertype"] == constants.IPv4 else 6
     name = str(fields["protocol"] or "any").lower()
-    protocol = None if name in ("any", "ip") else int(constants.IP_PROTOCOL_MAP.get(name, name))
+    protocol = None if name in ("any", "ip", "0") else int(constants.IP_PROTOCOL_MAP.get(name, name))
     if version == 6 and protocol == constants.PROTO_NUM_ICMP:
         protocol = constants.PROTO_NUM_IPV6_ICMP
     prefixes = (_prefix(str(fields["remote_ip_prefix"])),) if fields["remote_ip_prefix"] else group_prefixes

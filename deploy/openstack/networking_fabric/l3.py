@@ -55,6 +55,10 @@ class FabricRouterPlugin(
     def get_plugin_description(self) -> str:
         return "Routers and floating IPs on Fabric"
 
+    def router_supports_scheduling(self, context: Any, router_id: str) -> bool:
+        """Nothing is scheduled, but Neutron applies IP_UPDATE_NOT_ALLOWED_LIST only to routers that say so."""
+        return True
+
     def create_floatingip(self, context: Any, floatingip: Any) -> Any:
         return super().create_floatingip(context, floatingip, initial_status=constants.FLOATINGIP_STATUS_DOWN)
 

@@ -84,6 +84,8 @@ def _subnet(subnet: Subnet, network: Network, settings: Settings) -> Iterator[st
         yield f"{prefix} contains the address of the metadata service"
     if subnet.dhcp and prefix.version == 4 and subnet.gateway and subnet.gateway not in prefix:
         yield "DHCP cannot offer a gateway outside the subnet"
+    if len({route.prefix for route in subnet.routes}) < len(subnet.routes):
+        yield "a subnet can have only one host route to a destination"
     for route in subnet.routes:
         if prefix.version == 6:
             yield "an IPv6 subnet cannot have host routes"
@@ -95,7 +97,9 @@ def _subnets(network: Network) -> Iterator[str]:
     yield from _at_most(8, network.subnets, "subnets per network")
     yield from _at_most(8, render.dns_servers(network), "name servers per network")
     # Counted as if there were no router, so that removing one stays possible.
-    yield from _at_most(32, render.dhcp_routes(network, []), "host routes per network, including default routes")
+    yield from _at_most(
+        32, render.dhcp_routes(network, []), "host routes per network, including those to its gateways and resolver"
+    )
     served = [subnet for subnet in network.subnets if subnet.dhcp and subnet.dns_servers]
     for one, other in combinations(served, 2):
         if one.prefix.version == other.prefix.version and one.dns_servers != other.dns_servers:
@@ -126,12 +130,9 @@ def _pairs(port: Port, project: Project) -> Iterator[Problem]:
                 reason = f"{address} cannot be both an allowed address of one port and the address of a bound port"
                 yield Problem(frozenset([port.id, other.id]), reason)
     for interface in project.interfaces:
-        subnets = project.subnets_of([interface]) if interface.network_id == port.network_id else []
-        for subnet, pair in product(subnets, port.pairs):
-            is_inside = pair.prefix[0] in subnet.prefix and pair.prefix[-1] in subnet.prefix
-            if is_inside and any(address in pair.prefix for address in interface.addresses):
-                reason = f"the allowed address {pair.prefix} of port {port.id} contains the router's address"
-                yield Problem(frozenset([port.id, interface.id]), reason)
+        if interface.network_id == port.network_id and claimed.intersection(map(str, interface.addresses)):
+            reason = f"an allowed address of port {port.id} is the router's address"
+            yield Problem(frozenset([port.id, interface.id]), reason)
 
 
 def _interfaces(project: Project) -> Iterator[Problem]:

@@ -1,7 +1,6 @@
 """Reads a project, applies it to Fabric and reports the status. Changes and repairs take this same path."""
 
 import hashlib
-import json
 import logging
 import threading
 import time
@@ -14,11 +13,11 @@ from neutron_lib.callbacks import resources
 from neutron_lib.plugins import directory
 
 from . import config, database, status, tables
-from .apply import Outcome, apply
-from .client import RefusedError, UnavailableError
-from .mirror import Mirror
+from .apply import Outcome, amend, apply
+from .client import Node, RefusedError, UnavailableError
+from .mirror import Contents, Mirror
 from .model import FloatingIP, Port, Project
-from .names import domain_name
+from .names import Key, Objects, domain_name
 from .render import render
 from .schedule import URGENT, Schedule
 
@@ -30,12 +29,15 @@ IDLE_TIMEOUT = 0.25
 MAX_RETRY_DELAY = 30
 # Neutron takes tens of milliseconds per status, so a long list yields to the project's next change.
 STATUS_SECONDS = 1
+# For this long after the domain was last known to be right, a mirror that differs counts as behind, not as drift.
+MIRROR_LAG = 2
 
 
 @dataclass
 class _Applied:
-    digest: bytes = b""
+    digests: dict[Key, bytes] = field(default_factory=dict)
     outcome: Outcome = field(default_factory=Outcome)
+    trusted_until: float = 0
     retry_delay: float = 0
 
 
@@ -129,22 +131,36 @@ class Reconciler:
             self._report(domain, status.updates(project, Outcome(), stored))
             return True
         rendered = render(project, self._settings)
-        digest = hashlib.sha256(json.dumps(list(rendered.items())).encode()).digest()
-        # An empty domain is applied again, because it can be deleted once the objects of others are gone.
-        if not (rendered and digest == applied.digest and applied.outcome.matches(stored, owner)):
-            if not self._may_write():
-                return True
-            applied.digest = b""
-            try:
-                outcome = apply(node, domain, owner, rendered, stored)
-            except UnavailableError:
-                self._mirror.avoid(node)
-                raise
-            for key, reason in sorted(outcome.refused.items() - applied.outcome.refused.items()):
-                LOG.error("Fabric refused %s %s/%s: %s", key.kind, domain, key.name, reason)
-            applied.digest, applied.outcome = digest, outcome
+        if not self._may_write():
+            return True
+        try:
+            self._apply(node, domain, rendered, stored, applied)
+        except UnavailableError:
+            self._mirror.avoid(node)
+            raise
         self._report(domain, status.updates(project, applied.outcome, stored))
         return not applied.outcome.refused
+
+    def _apply(self, node: Node, domain: str, rendered: Objects, stored: Contents, applied: _Applied) -> None:
+        """Sends just the new and changed objects if that is all that differs, and otherwise the whole domain."""
+        owner, now = self._settings.owner, time.monotonic()
+        digests = {key: hashlib.sha256(repr(spec).encode()).digest() for key, spec in rendered.items()}
+        # If the apply fails, it is unknown what Fabric has.
+        last, applied.digests = applied.digests, {}
+        if applied.outcome.matches(stored, owner):
+            applied.trusted_until = now + MIRROR_LAG
+        elif now < applied.trusted_until:
+            self._schedule.add(domain, applied.trusted_until - now)
+        outcome = None
+        if last and last.keys() <= digests.keys() and now < applied.trusted_until and not applied.outcome.refused:
+            changed = {key: rendered[key] for key, digest in digests.items() if last.get(key) != digest}
+            outcome = amend(node, domain, owner, changed, applied.outcome) if changed else applied.outcome
+        if not outcome:
+            outcome = apply(node, domain, owner, rendered, stored)
+            applied.trusted_until = time.monotonic() + MIRROR_LAG
+        for key, reason in sorted(outcome.refused.items() - applied.outcome.refused.items()):
+            LOG.error("Fabric refused %s %s/%s: %s", key.kind, domain, key.name, reason)
+        applied.digests, applied.outcome = digests, outcome
 
     def _read(self, domain: str) -> Project:
         # A domain counts as left over only if a fresh list of the projects lacks it.

@@ -3,13 +3,16 @@
 import hashlib
 import hmac
 import re
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from . import policies, routers
 from .model import Address, Network, Port, Project, Route, Settings, Subnet
 from .names import LABEL, Key, Objects, Spec, interface_name, node_name
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
+# Unlike the router's address, these answer DNS before, while and after a subnet has a router, so leases stay valid.
+RESOLVERS: list[Address] = [IPv4Address("169.254.255.1"), IPv6Address("fe80::1")]
+RESOLVER_ROUTE = Route(IPv4Network(RESOLVERS[0]), IPv4Address("0.0.0.0"))
 
 
 def render(project: Project, settings: Settings) -> Objects:
@@ -37,11 +40,11 @@ def dns_servers(network: Network) -> list[Address]:
 
 
 def dhcp_routes(network: Network, own_addresses: list[Address]) -> list[Route]:
-    """The host routes, and a default route for each gateway that is not Fabric's router."""
+    """The host routes, the route to the resolver, and a default route for each gateway but Fabric's router."""
     routes: list[Route] = []
     for subnet in network.subnets:
         if subnet.dhcp and subnet.prefix.version == 4:
-            routes += subnet.routes
+            routes += subnet.routes if dns_servers(network) else [*subnet.routes, RESOLVER_ROUTE]
             has_default = any(route.prefix == DEFAULT_ROUTE for route in subnet.routes)
             if subnet.gateway and subnet.gateway not in own_addresses and not has_default:
                 routes.append(Route(DEFAULT_ROUTE, subnet.gateway))
@@ -76,7 +79,7 @@ def _dhcp(network: Network, served: list[Subnet], addresses: list[Address]) -> S
         "slaac": any(subnet.slaac for subnet in served),
         "defaultRoute": any(subnet.gateway or subnet.routes for subnet in served),
         # In Neutron, the name server 0.0.0.0 or :: means that none is offered.
-        "dnsServers": [str(server) for server in dns_servers(network) if not server.is_unspecified],
+        "dnsServers": [str(server) for server in dns_servers(network) or RESOLVERS if not server.is_unspecified],
         "routes": [{"prefix": str(route.prefix), "via": str(route.via)} for route in dhcp_routes(network, addresses)],
     }
 

@@ -2,7 +2,7 @@ import unittest
 from collections.abc import Callable
 from typing import Any, cast
 
-from networking_fabric.apply import FENCE, Outcome, apply
+from networking_fabric.apply import FENCE, Outcome, amend, apply
 from networking_fabric.client import Node, RefusedError
 from networking_fabric.mirror import Contents, Stored
 from networking_fabric.names import Key, Objects, Spec
@@ -28,7 +28,7 @@ class FakeNode:
         ]
         if details:
             raise RefusedError({"code": "invalid_manifest", "message": "invalid", "details": details})
-        if request["prune"] and not self.can_prune:
+        if request.get("prune") and not self.can_prune:
             raise RefusedError({"code": "refused", "message": "cannot prune"})
         self.applied = {Key(manifest["kind"], manifest["name"]): manifest["spec"] for manifest in objects}
         return {"objects": [{**manifest, "version": "v1"} for manifest in objects]}
@@ -90,6 +90,11 @@ class Apply(unittest.TestCase):
             node = FakeNode()
             node.run({}, stored)
             self.assertEqual(node.deleted, deleted)
+
+    def test_amendment_adds_to_the_last_outcome_unless_it_is_refused(self) -> None:
+        last, changed = Outcome({LAN: "v0", WEB: "v0"}), {WEB: RENDERED[WEB]}
+        for node, expected in ((FakeNode(), Outcome({LAN: "v0", WEB: "v1"})), (FakeNode(lambda _: True), None)):
+            self.assertEqual(amend(cast(Node, node), "red", "neutron", changed, last), expected)
 
     def test_outcome_notices_drift(self) -> None:
         outcome = Outcome({DOMAIN: "v1"})

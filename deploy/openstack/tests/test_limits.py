@@ -63,8 +63,9 @@ class Limits(unittest.TestCase):
         self.check(v4, "", gateway=ip_address("10.9.0.1"), dhcp=False)
         self.check(v6, "host routes", routes=[route("fd07::/64", "fd00::7")])
         self.check(v4, "next hop", routes=[route("10.7.0.0/16", "10.9.0.1")])
-        self.check(v4, "", routes=[route(f"10.7.{number}.0/24", "0.0.0.0") for number in range(31)])
-        self.check(v4, "32 host routes", routes=[route(f"10.7.{number}.0/24", "0.0.0.0") for number in range(32)])
+        self.check(v4, "", routes=[route(f"10.7.{number}.0/24", "0.0.0.0") for number in range(30)])
+        self.check(v4, "32 host routes", routes=[route(f"10.7.{number}.0/24", "0.0.0.0") for number in range(31)])
+        self.check(v4, "one host route", routes=[route("10.7.0.0/16", via) for via in ("10.0.0.7", "10.0.0.8")])
         self.check(v4, "8 name servers", dns_servers=[ip_address(f"10.9.0.{number}") for number in range(9)])
         many = [subnet("v4", f"10.0.{number}.0/24") for number in range(9)]
         self.check(self.lan, "", "v4", subnets=many[:8])
@@ -80,8 +81,8 @@ class Limits(unittest.TestCase):
         self.check(self.port, "64 allowed", pairs=pairs(*(f"10.9.0.{number}" for number in range(65))))
         self.check(self.port, "unicast", mac="01:00:5e:00:00:01")
         self.check(self.port, "reserved", pairs=pairs("fe80::/64"))
-        self.check(self.port, "", pairs=pairs("0.0.0.0/0", "10.0.0.128/25", "10.0.0.11"))
-        self.check(self.port, "router's address", pairs=pairs("10.0.0.0/24"))
+        self.check(self.port, "", pairs=pairs("0.0.0.0/0", "10.0.0.0/24", "10.0.0.11"))
+        self.check(self.port, "router's address", pairs=pairs("10.0.0.1"))
         self.check(self.lan, "cannot be bound", PORT_ID, type="flat")
 
     def test_pair_clashes_only_with_a_bound_port(self) -> None:

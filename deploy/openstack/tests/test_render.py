@@ -1,7 +1,7 @@
 import json
 import unittest
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 from networking_fabric.model import Rule
 from networking_fabric.names import LABEL, Key, Spec, domain_name, node_name
@@ -42,8 +42,8 @@ class Render(unittest.TestCase):
                     "subnets": ["10.0.0.0/24", "fd00::/64"],
                     "slaac": False,
                     "defaultRoute": True,
-                    "dnsServers": [],
-                    "routes": [],
+                    "dnsServers": ["169.254.255.1", "fe80::1"],
+                    "routes": [{"prefix": "169.254.255.1/32", "via": "0.0.0.0"}],
                 },
                 "dns": {"enabled": True, "forwarders": ["192.0.2.53"]},
                 "metadata": {"enabled": True, "proxy": "http://192.0.2.100:8775", "address": "198.51.100.254"},
@@ -96,6 +96,7 @@ class Render(unittest.TestCase):
 
     def test_gateway_that_is_not_the_router_is_offered_by_dhcp(self) -> None:
         self.project.interfaces = []
+        self.project.networks["lan"].subnets[0].dns_servers = [ip_address("10.0.0.53")]
         network = self.spec("Network", "lan")
         self.assertEqual(network["unroutedSubnets"], network["subnets"])
         self.assertEqual(network["dhcp"]["routes"], [{"prefix": "0.0.0.0/0", "via": "10.0.0.1"}])
