@@ -102,7 +102,7 @@ fn quote(packet: &mut Packet, walk: &Walk) -> Result<(), Reason> {
             packet.load((upper + checksum) as u32, 2, &mut before)?;
         }
         if let before @ 1.. = u16::from_ne_bytes(before) {
-            let pseudo = if old.protocol == protocol::ICMP.into() {
+            let pseudo = if old.ip_protocol() == protocol::ICMP.into() {
                 0
             } else {
                 addresses

@@ -30,7 +30,7 @@ pub(super) fn external(domain: usize, last: u8) -> [IpAddr; 2] {
     ]
 }
 
-/// The host `HERE` is the gateway node. The first domain uses VXLAN, the second Geneve.
+/// The host `HERE` is the gateway node. The first domain uses VXLAN, the second Geneve and a conntrack zone.
 pub(super) fn domain(number: usize, mode: &str, underlay_v4: bool) -> (Plan, View) {
     let mut plan = scene::plan(number, [Encapsulation::Vxlan, Encapsulation::Geneve][number]);
     plan.endpoints[4..].iter_mut().for_each(|it| it.host = Some(B));
@@ -40,6 +40,16 @@ pub(super) fn domain(number: usize, mode: &str, underlay_v4: bool) -> (Plan, Vie
             .map(|host| (node(host), vtep(host, underlay_v4, !underlay_v4)))
             .into(),
     );
+    if number == 1 {
+        let mut older = view.networks.values().next().unwrap().clone();
+        (older.spec.vni, older.stamp) = (Some(999_999.try_into().unwrap()), Stamp::default());
+        view.networks.insert("annex".parse().unwrap(), older);
+        assert!(
+            overlay::compile::networks(&view)
+                .values()
+                .any(|it| it.conntrack_zone != 0)
+        );
+    }
     for (name, spec) in objects(number, mode, &plan).iter().enumerate() {
         let text = format!("domain: d\nname: o{name}\nkind: {}", spec.replacen(' ', "\nspec: ", 1));
         let object = overlay::manifest::parse("test", &text).unwrap().remove(0).object;
@@ -96,7 +106,8 @@ fn objects(number: usize, mode: &str, plan: &Plan) -> Vec<String> {
         _ => format!("nat, {pool}"),
     };
     let service = format!(
-        "addresses: [{}, {}]",
+        "network: {}, addresses: [{}, {}]",
+        crate::differential::plan::name(0),
         list(addresses(0, INTERNAL)),
         list(external(number, SERVICE))
     );
