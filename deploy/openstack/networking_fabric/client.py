@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
-CONNECT_TIMEOUT = 2
+CONNECT_TIMEOUT = 5
 WRITE_TIMEOUT = 120
 # The stream has a heartbeat every 10 s.
 WATCH_TIMEOUT = 25
