@@ -96,6 +96,8 @@ class Guest(Machine):
         if self.apply_binding:
             self.standby_host = destination
             await self.apply_binding()
+            await lab.eventually(f"{destination} has a port for {self.name}", lambda: self.has_port_on(destination))
+            await lab.fabricctl(destination, "status --wait")
         else:
             await self.endpoint_command(destination, "attach --standby")
         cutover = time.monotonic()
@@ -117,6 +119,9 @@ class Guest(Machine):
         frame = bytes.fromhex(f"ffffffffffff {mac} 8035 0001 0800 06 04 0003 {mac} 00000000 {mac}") + bytes(22)
         with lab.inside(self.name), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
             raw.sendto(frame, ("eth0", 0))
+
+    async def has_port_on(self, host):
+        return self.tap in (await lab.fabricctl(host, "status")).split()
 
     async def is_seen_by(self, host):
         status = (await lab.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]

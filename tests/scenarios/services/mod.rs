@@ -33,12 +33,13 @@ use self::world::World;
 
 pub(crate) fn gateways() -> ExitCode {
     let topics = [
+        overlaps::steps(),
         floating::steps(),
         balancers::steps(),
         modes::steps(),
         related::steps(),
         safety::steps(),
-        overlaps::steps(),
+        overlaps::zone_steps(),
     ];
     on(
         "gateways",

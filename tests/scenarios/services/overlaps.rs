@@ -16,11 +16,13 @@ use super::site::{NICS, SERVICE, Site};
 use super::web::{PORT, Server, bind, query};
 use super::world::{Dual, HOSTS, NEXT_HOP, REMOTE, World, compute_checksums, external, items, unlimit_icmp};
 
+/// This must run before any step that leaves a gateway in mode `routed`, because routed prefixes are exclusive.
 pub(super) fn steps() -> Vec<Step<World>> {
-    vec![
-        step("overlapping_subnets_keep_their_connections_apart", apart),
-        step("connections_survive_changes_of_the_conntrack_zone", zone_changes),
-    ]
+    vec![step("overlapping_subnets_keep_their_connections_apart", apart)]
+}
+
+pub(super) fn zone_steps() -> Vec<Step<World>> {
+    vec![step("connections_survive_changes_of_the_conntrack_zone", zone_changes)]
 }
 
 /// They have the addresses of the guests `one` and `three`.
