@@ -2,9 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use membership::id::Scope;
+use membership::id::{Label, Scope};
 use membership::record::Key;
 use membership::replica::Replica;
+use overlay::fact::{FactKind, Subject};
+use overlay::object::Kind;
+
+/// The endpoint that a record is, or is a fact about.
+pub(crate) fn endpoint_of(key: &Key) -> Option<Label> {
+    let is_fact = FactKind::of(key).is_some_and(|it| it.subject() == Subject::Endpoint);
+    (is_fact || &*key.kind == Kind::Endpoint.as_str()).then(|| key.name.parse().ok())?
+}
 
 /// A reader's position in the replica. The default value has read nothing.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! The interface between the API routes and the daemon. It lets the routes be tested without a cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use async_trait::async_trait;
@@ -27,6 +27,9 @@ use super::types::{
     NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
     UserRequest, UserRevoked,
 };
+
+/// Domains that have changed. If only some of a domain's endpoints have, it comes with their names.
+pub type ChangedDomains = BTreeMap<Label, Option<BTreeSet<Label>>>;
 
 /// The caller of a request. Its `Display` form is recorded as the author of writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,12 +105,17 @@ pub trait Backend: Send + Sync + 'static {
     -> Result<FunctionRemoved, ApiError>;
     /// The objects of a kind in a domain (`None` for all domains), sorted by domain and name.
     async fn list(&self, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError>;
-    /// Like [`Self::list`], but status that comes from other hosts may be a second old.
-    async fn list_cached(&self, kind: Kind, domain: &Label) -> Result<Vec<Object>, ApiError> {
-        self.list(kind, Some(domain)).await
+    /// Like [`Self::list`], but optionally only for some names. Status that comes from other hosts may be a second old.
+    async fn list_cached(
+        &self,
+        _kind: Kind,
+        _domain: &Label,
+        _names: Option<&BTreeSet<Label>>,
+    ) -> Result<Vec<Object>, ApiError> {
+        Err(ApiError::refused("this server cannot watch"))
     }
     /// Yields all domains, and from then on those whose records or applied state have changed.
-    fn changed_domains(&self) -> Result<BoxStream<'static, BTreeSet<Label>>, ApiError> {
+    fn changed_domains(&self) -> Result<BoxStream<'static, ChangedDomains>, ApiError> {
         Err(ApiError::refused("this server cannot watch"))
     }
     /// One object. With `programmed`, also reports which hosts have applied it.

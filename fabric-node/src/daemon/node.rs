@@ -10,7 +10,7 @@ use membership::id::{Label, NodeId};
 use membership::service::TokenError;
 use overlay::object::Kind;
 
-use crate::api::backend::{Author, Backend, Chunks};
+use crate::api::backend::{Author, Backend, ChangedDomains, Chunks};
 use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::anchors::Anchors;
 use crate::api::types::ca::{Ca, CaRotate};
@@ -152,13 +152,18 @@ impl Backend for Node {
         Ok(objects)
     }
 
-    async fn list_cached(&self, kind: Kind, domain: &Label) -> Result<Vec<Object>, ApiError> {
-        let mut objects = read::list(&self.objects, kind, Some(domain))?;
+    async fn list_cached(
+        &self,
+        kind: Kind,
+        domain: &Label,
+        names: Option<&BTreeSet<Label>>,
+    ) -> Result<Vec<Object>, ApiError> {
+        let mut objects = read::list_named(&self.objects, kind, Some(domain), names)?;
         self.complete_status(kind, &mut objects, Duration::from_secs(1)).await;
         Ok(objects)
     }
 
-    fn changed_domains(&self) -> Result<BoxStream<'static, BTreeSet<Label>>, ApiError> {
+    fn changed_domains(&self) -> Result<BoxStream<'static, ChangedDomains>, ApiError> {
         Ok(watch::changed_domains(&self.objects.context))
     }
 

@@ -10,7 +10,7 @@ use membership::id::{Label, Scope};
 use membership::record::{Body, Key};
 use membership::replica::Replica;
 use membership::service::FactWrite;
-use overlay::fact::{Attachment, Binding, Content as _, FactKind};
+use overlay::fact::{Attachment, Binding, Content as _};
 use overlay::object::endpoint::NodeBinding;
 use overlay::object::{Kind, Spec};
 use overlay::view::workload::{Bound, Standby};
@@ -26,7 +26,7 @@ use super::placement::bound_to;
 use super::{detach, standby};
 use crate::api::types::Release;
 use crate::api::types::error::ApiError;
-use crate::changes::ChangeCursor;
+use crate::changes::{ChangeCursor, endpoint_of};
 
 /// The endpoints that are attached or detached at the same time.
 const CONCURRENT_MAX: usize = 16;
@@ -303,16 +303,6 @@ async fn publish(
             .await?;
     }
     Ok(())
-}
-
-/// The endpoint whose binding a change of this record may concern.
-fn endpoint_of(key: &Key) -> Option<Label> {
-    let is_relevant = &*key.kind == Kind::Endpoint.as_str()
-        || matches!(
-            FactKind::of(key),
-            Some(FactKind::Attachment | FactKind::Standby | FactKind::Bound)
-        );
-    is_relevant.then(|| key.name.parse().ok())?
 }
 
 fn stored_body(replica: &Replica, scope: &Scope, name: &Label) -> Option<Body> {

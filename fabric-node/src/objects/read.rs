@@ -1,6 +1,6 @@
 //! Lists and describes objects with their status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use membership::id::{Label, NodeId, Scope};
@@ -21,6 +21,7 @@ use super::store::ObjectStore;
 use super::{blocking, version};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
+use crate::changes::endpoint_of;
 use crate::display::{domain_not_found, object_not_found, peer_state, rfc3339};
 use crate::endpoint::binding;
 use crate::reconcile::applied::AppliedState;
@@ -31,6 +32,19 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Objects of a kind, by domain and name.
 pub(crate) fn list(store: &ObjectStore, kind: Kind, domain: Option<&Label>) -> Result<Vec<Object>, ApiError> {
+    list_named(store, kind, domain, None)
+}
+
+/// Like [`list`], but optionally only the objects with these names.
+pub(crate) fn list_named(
+    store: &ObjectStore,
+    kind: Kind,
+    domain: Option<&Label>,
+    names: Option<&BTreeSet<Label>>,
+) -> Result<Vec<Object>, ApiError> {
+    let is_named = |name: &Label| names.is_none_or(|it| it.contains(name));
+    let is_wanted =
+        |key: &Key| concerns(kind, key) && (names.is_none() || endpoint_of(key).is_none_or(|it| is_named(&it)));
     let domains: Vec<Label> = match domain {
         Some(domain) => vec![domain.clone()],
         None => store.views.domains().into_iter().collect(),
@@ -38,8 +52,8 @@ pub(crate) fn list(store: &ObjectStore, kind: Kind, domain: Option<&Label>) -> R
     let reader = Reader::new(store);
     let mut objects = Vec::new();
     for name in &domains {
-        match blocking(|| store.views.read_matching(name, |key| concerns(kind, key)).view) {
-            Some(view) => objects.extend(reader.objects(name, &view, kind, None)),
+        match blocking(|| store.views.read_matching(name, is_wanted).view) {
+            Some(view) => objects.extend(reader.objects(name, &view, kind, is_named)),
             None if domain.is_some() => return Err(domain_not_found(name)),
             None => {}
         }
@@ -66,7 +80,7 @@ pub(crate) async fn describe(
 ) -> Result<Object, ApiError> {
     let reader = Reader::new(store);
     let view = reader.domain(domain).ok_or_else(|| domain_not_found(domain))?;
-    let found = reader.objects(domain, &view, kind, Some(name)).pop();
+    let found = reader.single(domain, &view, kind, name);
     let mut object = found.ok_or_else(|| object_not_found(kind, domain, name))?;
     if programmed {
         let marks = marks(store, kind, domain, name);
@@ -81,7 +95,7 @@ pub(crate) async fn describe(
 pub(crate) fn find(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Option<Object> {
     let reader = Reader::new(store);
     let view = reader.domain(domain)?;
-    reader.objects(domain, &view, kind, Some(name)).pop()
+    reader.single(domain, &view, kind, name)
 }
 
 /// The current attachments of those `endpoints` that are attached.
@@ -142,7 +156,17 @@ impl<'a> Reader<'a> {
         blocking(|| self.store.views.read(name).view)
     }
 
-    fn objects(&self, domain: &Label, view: &View, kind: Kind, only: Option<&Label>) -> Vec<Object> {
+    /// One object, with the status that is too costly for a list.
+    fn single(&self, domain: &Label, view: &View, kind: Kind, name: &Label) -> Option<Object> {
+        let mut object = self.objects(domain, view, kind, |it| it == name).pop()?;
+        if kind == Kind::Network {
+            let full = blocking(|| view.full_subnets(name));
+            object.status.full_subnets = full.iter().map(ToString::to_string).collect();
+        }
+        Some(object)
+    }
+
+    fn objects(&self, domain: &Label, view: &View, kind: Kind, is_wanted: impl Fn(&Label) -> bool) -> Vec<Object> {
         let scope = Scope::Domain(domain.clone());
         let segments = match kind {
             Kind::Network => networks(view),
@@ -152,16 +176,11 @@ impl<'a> Reader<'a> {
             let named = replica
                 .intents_of(&scope, kind.as_str())
                 .filter_map(|(key, it)| Some((Kind::of_key(key)?.1, it)));
-            let wanted = named.filter(|(name, _)| only.is_none_or(|only| only == name));
+            let wanted = named.filter(|(name, _)| is_wanted(name));
             wanted.map(|(name, versions)| (name, versions.clone())).collect()
         });
-        let object = |(name, versions): (Label, Siblings)| {
-            let mut object = self.object(view, (kind, &name), &versions, segments.get(&name))?;
-            if kind == Kind::Network && only.is_some() {
-                object.status.full_subnets = view.full_subnets(&name).iter().map(ToString::to_string).collect();
-            }
-            Some(object)
-        };
+        let object =
+            |(name, versions): (Label, Siblings)| self.object(view, (kind, &name), &versions, segments.get(&name));
         blocking(|| records.into_iter().filter_map(object).collect())
     }
 

@@ -1,6 +1,5 @@
 //! Finds the domains whose objects a watch must read again.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -9,6 +8,8 @@ use membership::id::{Label, Scope};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
+use crate::api::backend::ChangedDomains;
+use crate::changes::{ChangeCursor, endpoint_of};
 use crate::context::Context;
 use crate::reconcile::applied::AppliedState;
 
@@ -20,35 +21,38 @@ struct Follower {
     context: Context,
     changes: broadcast::Receiver<Scope>,
     applied: watch::Receiver<AppliedState>,
-    change_count: u64,
+    cursor: ChangeCursor,
     pass: u64,
 }
 
 /// Yields all domains, and from then on those that have changed since the previous item.
-pub(crate) fn changed_domains(context: &Context) -> BoxStream<'static, BTreeSet<Label>> {
-    let follower = Follower {
+pub(crate) fn changed_domains(context: &Context) -> BoxStream<'static, ChangedDomains> {
+    let mut follower = Follower {
         context: context.clone(),
         changes: context.membership.changes(),
         applied: context.reconcile.applied(),
-        change_count: context.membership.read(|replica| replica.change_count()),
+        cursor: ChangeCursor::default(),
         pass: context.reconcile.passes_started().saturating_sub(1),
     };
+    let all = follower.written();
     let changed = stream::unfold(follower, |mut follower| async move {
         Some((follower.next().await?, follower))
     });
-    stream::iter([context.views.domains()]).chain(changed).boxed()
+    stream::iter([all]).chain(changed).boxed()
 }
 
 impl Follower {
     /// Returns `None` when the node shuts down.
-    async fn next(&mut self) -> Option<BTreeSet<Label>> {
+    async fn next(&mut self) -> Option<ChangedDomains> {
         loop {
             let mut domains = self.written();
-            let targets = Vec::from_iter(domains.iter().map(|it| (it, self.context.target(it))));
+            let targets = Vec::from_iter(domains.keys().map(|it| (it, self.context.target(it))));
             let is_reconciled = |state: &AppliedState| targets.iter().all(|(it, target)| state.reached(it, *target));
             // A domain that fails to apply never gets there.
             drop(tokio::time::timeout(RECONCILE_TIMEOUT, self.applied.wait_for(is_reconciled)).await);
-            domains.extend(self.reconciled());
+            for domain in self.reconciled() {
+                domains.entry(domain).or_default();
+            }
             if !domains.is_empty() {
                 return Some(domains);
             }
@@ -62,11 +66,12 @@ impl Follower {
     }
 
     /// The domains whose records have changed since the last call.
-    fn written(&mut self) -> BTreeSet<Label> {
+    fn written(&mut self) -> ChangedDomains {
         self.context.membership.read(|replica| {
-            let since = std::mem::replace(&mut self.change_count, replica.change_count());
-            let domains = replica.changed_scopes(since).filter_map(|scope| match scope {
-                Scope::Domain(domain) => Some(domain.clone()),
+            let domains = self.cursor.advance(replica).filter_map(|(scope, keys)| match scope {
+                Scope::Domain(domain) => {
+                    Some((domain.clone(), keys.and_then(|it| it.iter().map(endpoint_of).collect())))
+                }
                 Scope::System => None,
             });
             domains.collect()

@@ -38,8 +38,8 @@ impl Refresh {
         }
     }
 
-    pub(super) fn note_changes(&mut self, domains: &BTreeSet<Label>, now: Instant) {
-        self.changed.extend(domains.iter().map(|it| (it.clone(), now)));
+    pub(super) fn note_changes<'a>(&mut self, domains: impl Iterator<Item = &'a Label>, now: Instant) {
+        self.changed.extend(domains.map(|it| (it.clone(), now)));
     }
 
     /// When to call [`Self::next`].
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(read(&mut refresh, 1), []);
         assert_eq!(read(&mut refresh, 2), all);
         refresh.charge(Duration::from_secs(1));
-        refresh.note_changes(&[all[1].clone()].into(), start + Duration::from_secs(3));
+        refresh.note_changes(all[1..].iter(), start + Duration::from_secs(3));
         assert_eq!(read(&mut refresh, 4), all[1..]);
         assert_eq!(read(&mut refresh, 10), []);
         assert_eq!(read(&mut refresh, 52), all);

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::access::{self, Certificate};
 use super::refresh::Refresh;
 use super::{Daemon, kind_of, label, query};
-use crate::api::backend::{Author, Backend};
+use crate::api::backend::{Author, Backend, ChangedDomains};
 use crate::api::disconnect::Closing;
 use crate::api::types::error::{ApiError, Code};
 use crate::api::types::watch::{WatchEvent, WatchQuery};
@@ -41,7 +41,7 @@ struct Watch {
     /// `None` for all domains.
     domains: Option<BTreeSet<Label>>,
     turn: Arc<Semaphore>,
-    changes: BoxStream<'static, BTreeSet<Label>>,
+    changes: BoxStream<'static, ChangedDomains>,
     /// A hash of each object as it was last sent, by domain and kind, then by name.
     sent: BTreeMap<(Label, Kind), BTreeMap<String, u64>>,
     hasher: RandomState,
@@ -106,18 +106,24 @@ impl Watch {
         loop {
             let mut domains = self.wait().await?;
             if self.heartbeat_at.is_some() {
-                self.refresh.note_changes(&domains, Instant::now());
+                self.refresh.note_changes(domains.keys(), Instant::now());
             }
             let stale = self.refresh.next(Instant::now(), self.sent.keys().map(|(it, _)| it));
-            domains.extend(stale.clone());
+            domains.extend(stale.clone().map(|it| (it, None)));
             if access::is_revoked(&*self.daemon, &self.author, &self.certificate) {
                 return None;
             }
             let turn = self.turn.clone().acquire_owned().await.ok()?;
             let begun = Instant::now();
-            for domain in &domains {
-                for kind in self.kinds.clone() {
-                    self.compare(domain, kind, &mut lines).await.ok()?;
+            for (domain, endpoints) in &domains {
+                // What a change of some endpoints means for other objects follows with the next refresh.
+                for kind in self
+                    .kinds
+                    .clone()
+                    .into_iter()
+                    .filter(|it| endpoints.is_none() || *it == Kind::Endpoint)
+                {
+                    self.compare(domain, kind, endpoints.as_ref(), &mut lines).await.ok()?;
                 }
             }
             let took = begun.elapsed();
@@ -138,7 +144,7 @@ impl Watch {
     }
 
     /// Returns the changed domains, or none if a refresh or a heartbeat is due.
-    async fn wait(&mut self) -> Option<BTreeSet<Label>> {
+    async fn wait(&mut self) -> Option<ChangedDomains> {
         let Some(heartbeat_at) = self.heartbeat_at else {
             let all = self.changes.next().await?;
             return Some(self.visible(all));
@@ -147,23 +153,33 @@ impl Watch {
             biased;
             () = sleep_until(self.end_at.unwrap_or(heartbeat_at)), if self.end_at.is_some() => None,
             changed = self.changes.next() => Some(self.visible(changed?)),
-            () = sleep_until(heartbeat_at.min(self.refresh.due())) => Some(BTreeSet::new()),
+            () = sleep_until(heartbeat_at.min(self.refresh.due())) => Some(ChangedDomains::new()),
         }
     }
 
-    fn visible(&self, mut domains: BTreeSet<Label>) -> BTreeSet<Label> {
-        domains.retain(|it| self.domains.as_ref().is_none_or(|visible| visible.contains(it)));
+    fn visible(&self, mut domains: ChangedDomains) -> ChangedDomains {
+        domains.retain(|it, _| self.domains.as_ref().is_none_or(|visible| visible.contains(it)));
         domains
     }
 
-    /// Adds an event for each object of a kind that differs from what was sent.
-    async fn compare(&mut self, domain: &Label, kind: Kind, lines: &mut Vec<u8>) -> Result<(), ApiError> {
-        let objects = match self.daemon.list_cached(kind, domain).await {
+    /// Adds an event for each object of a kind that differs from what was sent, optionally only among `names`.
+    async fn compare(
+        &mut self,
+        domain: &Label,
+        kind: Kind,
+        names: Option<&BTreeSet<Label>>,
+        lines: &mut Vec<u8>,
+    ) -> Result<(), ApiError> {
+        let objects = match self.daemon.list_cached(kind, domain, names).await {
             Err(error) if error.code == Code::NotFound => Vec::new(),
             listed => listed?,
         };
         let key = (domain.clone(), kind);
-        let (mut before, mut after) = (self.sent.remove(&key).unwrap_or_default(), BTreeMap::new());
+        let mut after = self.sent.remove(&key).unwrap_or_default();
+        let mut before = match names {
+            Some(names) => names.iter().filter_map(|it| after.remove_entry(it.as_str())).collect(),
+            None => std::mem::take(&mut after),
+        };
         for object in objects {
             let state = serde_json::to_vec(&(&object.version, &object.status)).unwrap_or_default();
             let hash = self.hasher.hash_one(state);
