@@ -154,6 +154,9 @@ pub enum Rule {
     /// The encoded object does not fit in a record.
     #[error("its {0} bytes exceed the limit of {BODY_MAX} per object; split it into several objects")]
     TooLarge(usize),
+    /// The same, for an endpoint with user data.
+    #[error("the endpoint's {0} bytes exceed the limit of {BODY_MAX}; let cloud-init fetch the rest with #include")]
+    UserDataTooLarge(usize),
     /// The MAC address belongs to the network's router.
     #[error("{mac} belongs to router {router}")]
     MacOfRouter { mac: Mac, router: Label },

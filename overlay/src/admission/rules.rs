@@ -79,7 +79,12 @@ pub(super) fn check(
         }
         let size = after.map_or(0, |spec| spec.encode().bytes.len());
         if size > BODY_MAX {
-            check.refuse(index, "spec", Rule::TooLarge(size));
+            match &object.spec {
+                Spec::Endpoint(spec) if spec.metadata.as_ref().is_some_and(|it| !it.user_data.is_empty()) => {
+                    check.refuse(index, "spec.metadata.userData", Rule::UserDataTooLarge(size));
+                }
+                _ => check.refuse(index, "spec", Rule::TooLarge(size)),
+            }
         }
         match &object.spec {
             Spec::Domain(_) if object.name != *domain => {

@@ -158,6 +158,18 @@ fn object_larger_than_a_record_is_refused() {
 }
 
 #[test]
+fn oversized_user_data_is_refused_with_advice() {
+    let text = "x".repeat(13_000);
+    let large =
+        format!("{{kind: Endpoint, domain: red, name: e, spec: {{network: lan, metadata: {{userData: {text}}}}}}}");
+    let refusals = summarize(&admit(&red(), &objects(&large)));
+    assert!(
+        matches!(&refusals[..], [only] if only.starts_with("0 spec.metadata.userData: ") && only.ends_with("#include")),
+        "{refusals:?}"
+    );
+}
+
+#[test]
 fn router_is_deleted_before_its_networks() {
     let mut catalogue = routed();
     apply(
