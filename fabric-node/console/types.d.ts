@@ -45,10 +45,26 @@ declare namespace Api {
             conditions: { reason: string; message: string }[];
             addresses?: string[];
             attachment?: { name: string; state: string };
+            /** Node names, separated by commas. */
             active?: string;
+            bgp?: BgpNode[];
+            evpn?: Evpn;
             backends?: { endpoint: string; state: string }[];
             quota?: QuotaUse[];
         };
+    }
+
+    interface BgpNode {
+        name: string;
+        announced: string[];
+        standby: string[];
+        learned_routes: { prefix: string; next_hops: string[] }[];
+        learned_count: number;
+    }
+
+    interface Evpn {
+        hosts: { name: string; announced: number; learned: number; vteps: string[] }[];
+        machines: { mac: string; vtep: string; addresses: string[] }[];
     }
 
     interface QuotaUse {

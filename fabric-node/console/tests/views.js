@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { box, browserSuite, follow, pageTest, see, submit } from "./browser.js";
+import { box, browserSuite, follow, pageTest, rewrite, see, submit } from "./browser.js";
 import { apply, curl, lab } from "./lab.js";
 
 /** The names of the boxes on the traced path, in the order of their steps. */
@@ -35,6 +35,27 @@ browserSuite("views", () => {
         await box(page, "Endpoint/backup").click();
         await page.reload();
         await see(page, "aside .notice", "NotAttached");
+    });
+
+    pageTest("BGP and EVPN routes", async (page) => {
+        const addStatus = (kind, status) => rewrite(page, `**/v1/domains/shop/${kind}`, (objects) =>
+            objects.map((object) => ({ ...object, status: { ...object.status, ...status } })));
+        const routes = [{ prefix: "0.0.0.0/0", next_hops: ["via fe80::1 dev <b>up0"] }, { prefix: "10.0.0.0/8", next_hops: [] }];
+        await addStatus("Gateway", { active: "fab1,fab2", bgp: [
+            { name: "fab1", announced: ["203.0.113.11/32"], standby: [], learned_routes: routes, learned_count: 40 },
+            { name: "fab3", announced: [], standby: ["203.0.113.11/32"], learned_routes: [], learned_count: 0 },
+        ] });
+        await addStatus("Network", { evpn: {
+            hosts: [{ name: "fab2", announced: 1, learned: 101, vteps: ["10.255.0.1"] }],
+            machines: Array(101).fill({ mac: "02:00:00:00:00:01", vtep: "10.255.0.1", addresses: ["10.1.0.200"] }),
+        } });
+        await page.goto("#/topology?domain=shop&selected=Gateway/out");
+        await see(page, ".box", "nat on fab1, fab2");
+        await see(page, "section", /fab1.*2 shortest.*announced203\.0\.113\.11.*40 routes.*dev <b>up0.*unreachable/);
+        await see(page, "section", /fab3last resort203\.0\.113\.11.*0 routes/);
+        await box(page, "Network/front").click();
+        await see(page, "section", "fab2 announces 1 MAC, has learned 101VTEP 10.255.0.1");
+        await see(page, "section", /100 of 101.*:01 behind 10\.255\.0\.110\.1\.0\.200/);
     });
 
     pageTest("pan and zoom", async (page) => {

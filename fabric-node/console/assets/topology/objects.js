@@ -18,7 +18,7 @@ export function summary({ kind, spec, status }) {
         case "Endpoint": return [status.attachment?.name ?? "detached", ...(status.addresses ?? []).slice(0, 1)].join(" · ");
         case "Network": return spec.subnets.join(", ");
         case "Router": return count(spec.networks.length, "network");
-        case "Gateway": return status.active ? `${spec.mode} on ${status.active}` : spec.mode;
+        case "Gateway": return status.active ? `${spec.mode} on ${status.active.replaceAll(",", ", ")}` : spec.mode;
         case "LoadBalancer": return spec.addresses.join(", ");
         case "FloatingIP": return spec.address;
         default: return "";

@@ -5,6 +5,7 @@ import { count, number, objectId, time, yaml } from "../format.js";
 import { href } from "../route.js";
 import { badge, notice, small } from "../widgets.js";
 import { hasProblem, summary } from "./objects.js";
+import { bgpSections, evpnSections } from "./routing.js";
 
 const ROWS_MAX = 100;
 
@@ -21,7 +22,8 @@ export function objectList(objects, onSelect) {
 }
 
 /** @param {Api.Resource} object @param {Node[]} related Sections about other objects. */
-export function objectDetails({ kind, name, spec: { description, ...spec }, status: { conditions, author, stamp, quota, ...status } }, related) {
+export function objectDetails({ kind, name, spec: { description, ...spec }, status: fullStatus }, related) {
+    const { conditions, author, stamp, quota, bgp, evpn, ...status } = fullStatus;
     const connects = kind === "Endpoint" || kind === "LoadBalancer";
     return [
         html("h2", { class: kind }, html("small", { class: "kind" }, kind), name),
@@ -34,6 +36,8 @@ export function objectDetails({ kind, name, spec: { description, ...spec }, stat
             connects && html("a", { href: href("drops", { endpoint: name }) }, "Drops"),
             html("a", { href: href("history", { kind, name }) }, "History")),
         quota?.length ? quotaSection(quota) : null,
+        ...bgpSections(bgp ?? []),
+        ...evpn ? evpnSections(evpn) : [],
         ...related,
         html("pre", {}, yaml({ spec, status })),
         small(`Written by ${author}, ${time(stamp)}`),
