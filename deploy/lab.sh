@@ -4,7 +4,8 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo}; do
+for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
+    bgp bgp/{config,daemons}; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -25,6 +26,16 @@ usage: lab.sh [--id LAB] COMMAND
   openstack exec -- CMD…                  run CMD beside the OpenStack servers, their Python environment on the path
   openstack stop                          SIGKILL Neutron
   openstack start [--api 2] [--workers 1] restart Neutron's API, its periodic workers, or both; 0 stops that part
+  bgp                                     spread connections over two gateway nodes and lose one; reach a workload by EVPN;
+                                          uses the lab if it is up, otherwise a temporary one
+  bgp up [--daemon frr|bird]              add "router" with "remote" behind it, and a routing daemon on each host; with frr,
+                                          also "switch1" with "metal1" and "metal2" in VNI 4711; makes a lab if none is up
+  bgp exec NAME -- CMD…                   run CMD in one of these namespaces
+  bgp cli NAME [ARGUMENT…]                run vtysh or birdc for a host, the router or a switch
+  bgp stop|kill|start NAME                SIGTERM, SIGKILL or start its routing daemon
+  bgp link HOST up0|up1 down|silent|up    fail a link to the router, with or without loss of carrier, or repair it
+  bgp machine [--mac-only] NAME switch1|switch2 VNI ADDRESS/LENGTH…
+                                          add a machine behind a switch; --mac-only: the switch announces no IP address
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -147,6 +158,7 @@ lab_down() {
     local name host
     stop_nginx
     stop_servers '*'
+    end_all_routing
     while read -r host; do
         end_daemon "$host" KILL
     done < <(hosts)
@@ -236,7 +248,7 @@ main() {
     command=$1
     shift
     case $command in
-        up | vm | openstack) ;;
+        up | vm | openstack | bgp) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

@@ -20,13 +20,14 @@ usage() {
 usage: setup.sh [--for GROUP]…
   lab      always installed: the compilers, and the tools of deploy/lab.sh
   vm       for deploy/lab.sh vm: QEMU, BusyBox
+  bgp      for deploy/lab.sh bgp and tests/bgp: FRR and BIRD without their system services
   libvirt  for tests/libvirt: the group vm, libvirtd without its system service
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
-  tests    for tests/run.sh: the groups ansible and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
+  tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
            Podman, Chromium, Node.js, promtool, linters, cargo-deny; cloud-init, unpacked in ~/.cache/fabric/cloud-init
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
@@ -45,6 +46,7 @@ readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpf
 readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
+readonly -a BGP=(frr frr-pythontools bird2 python3)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
@@ -199,11 +201,11 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | runtimes | package | ansible | bench) groups[$2]=1 ;;
+                    lab | vm | bgp | runtimes | package | ansible | bench) groups[$2]=1 ;;
                     libvirt | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
-                    tests) groups+=([tests]=1 [ansible]=1 [vm]=1) ;;
+                    tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, libvirt, nics, runtimes, openstack, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, libvirt, nics, runtimes, openstack, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -233,6 +235,11 @@ main() {
     if [[ -n ${groups[runtimes]:-} ]]; then
         packages+=("${RUNTIMES[@]}")
         mask_units containerd containerd.service
+    fi
+    if [[ -n ${groups[bgp]:-} ]]; then
+        packages+=("${BGP[@]}")
+        mask_units frr frr.service
+        mask_units bird2 bird.service
     fi
     [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
     [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")

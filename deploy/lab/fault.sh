@@ -168,6 +168,7 @@ host_stop() {
 host_off() {
     exists "$1" || die "$1 is off already"
     end_daemon "$1" KILL
+    end_routing "$1" KILL
     ip -n "$(namespace underlay)" link delete "$1" 2>/dev/null || true
     remove_namespace "$(namespace "$1")"
     remove_encryption "$1"
@@ -191,6 +192,7 @@ host_start() {
     if ! exists "$1"; then
         make_host "$1"
         ! exists outside || plug_outside "$1"
+        ! has_bgp || connect_to_router "$1"
     fi
     start_daemon "$1"
     say "$1 is back"

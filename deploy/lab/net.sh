@@ -3,10 +3,11 @@
 # with a subnet for each host; of two hosts it may be a cable from one to the other, with nothing in between.
 # shellcheck disable=SC2154 # lab_id is set by lab.sh
 
-# host_address HOST: its tunnel address. The namespace "cloud" of the OpenStack servers is wired like a host.
+# host_address HOST: its tunnel address. The namespace "cloud" of the OpenStack servers and the switches are wired like hosts.
 host_address() {
     local number=${1#fab}
     [[ $1 != cloud ]] || number=100
+    [[ $1 != switch? ]] || number=20${1#switch}
     case $(<"$(state)/underlay") in
         ipv4 | cable) printf '192.0.2.%d' "$number" ;;
         ipv6) printf '2001:db8::%x' "$number" ;;

@@ -5,6 +5,7 @@
 #   workloads   name domain endpoint host, one a line         bin        folder of the binaries
 #   list.json   answer of `list -o json`                      fabK/      config.toml data/ bpf/ api.sock log pid bin
 #   nginx/NAME/ a web server of the demo: nginx.conf log pid
+#   routing/NAME/ a routing daemon: frr.conf or bird.conf, PROGRAM/log, PROGRAM/pid
 #
 # shellcheck disable=SC2154 # lab_id is set by lab.sh
 

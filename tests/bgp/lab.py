@@ -1,0 +1,112 @@
+"""The lab named by FABRIC_LAB, as `deploy/lab.sh bgp up` makes it."""
+
+import ctypes
+import json
+import os
+import subprocess
+import time
+import unittest
+from contextlib import contextmanager
+from pathlib import Path
+
+ID = os.environ["FABRIC_LAB"]
+SCRIPT = Path(__file__).resolve().parents[2] / "deploy/lab.sh"
+STATE = Path("/run/fabric-lab") / ID
+HOSTS = ["fab1", "fab2", "fab3"]
+API_HOST = "fab3"
+DEADLINE = 30
+CLONE_NEWNET = 0x40000000
+
+libc = ctypes.CDLL(None, use_errno=True)
+long = unittest.skipUnless(os.environ.get("FABRIC_LONG"), "needs FABRIC_LONG=1")
+
+
+def netns(name):
+    return f"{ID}-{name}"
+
+
+def command_in(namespace, *command):
+    enter = ["nsenter", f"--net=/run/netns/{netns(namespace)}"] if namespace else []
+    return [str(word) for word in [*enter, *command]]
+
+
+def run(namespace, *command, stdin="", status=0):
+    """Returns the output, with the errors unless `status` is 0. `status=None` accepts any exit status."""
+    done = subprocess.run(command_in(namespace, *command), input=stdin, capture_output=True, text=True, timeout=120)
+    assert status in (None, done.returncode), f"{command} returned {done.returncode}: {done.stdout}{done.stderr}"
+    return done.stdout if status == 0 else done.stdout + done.stderr
+
+
+def lab_sh(*arguments):
+    return run(None, SCRIPT, "--id", ID, *arguments)
+
+
+def ip(namespace, *commands):
+    return run(namespace, "ip", "-batch", "-", stdin="\n".join(commands))
+
+
+def vtysh(name, *commands):
+    return lab_sh("bgp", "cli", name, *(word for command in commands for word in ("-c", command)))
+
+
+def fabricctl_command(command, host=API_HOST):
+    binaries = Path((STATE / "bin").read_text().strip())
+    return [binaries / "fabricctl", "--api", f"unix:{STATE}/{host}/api.sock", *command.split()]
+
+
+def fabricctl(command, host=API_HOST, **options):
+    return run(host, *fabricctl_command(command, host), **options)
+
+
+def query(command, host=API_HOST):
+    return json.loads(fabricctl(f"{command} -o json", host))
+
+
+def apply(domain, *objects, **options):
+    """Applies (kind, name, spec) triples, and waits for the hosts."""
+    manifests = [dict(kind=kind, name=name, spec=spec) for kind, name, spec in objects]
+    manifests = [each if each["kind"] == "Domain" else each | dict(domain=domain) for each in manifests]
+    return fabricctl("apply --wait -f -", stdin="\n---\n".join(map(json.dumps, manifests)), **options)
+
+
+def add_namespace(name):
+    # lab.sh removes the namespaces in this file, also after a test was killed.
+    with (STATE / "namespaces").open("a") as file:
+        print(netns(name), file=file)
+    run(None, "ip", "netns", "add", netns(name))
+    ip(name, "link set lo up")
+
+
+def delete_namespace(name):
+    run(None, "ip", "netns", "delete", netns(name))
+
+
+@contextmanager
+def inside(namespace):
+    """Moves this thread into a namespace. A socket stays in the namespace in which it was made."""
+    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{netns(namespace)}") as target:
+        if libc.setns(target.fileno(), CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
+        try:
+            yield
+        finally:
+            libc.setns(original.fileno(), CLONE_NEWNET)
+
+
+@contextmanager
+def background(namespace, *command, **options):
+    """Runs a process until the block ends, or this process is killed."""
+    command = ["setpriv", "--pdeathsig", "KILL", *command_in(namespace, *command)]
+    with subprocess.Popen(command, text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def eventually(observe, expected=True, seconds=DEADLINE):
+    """Waits until `observe()` returns the expected value."""
+    deadline = time.monotonic() + seconds
+    while (observed := observe()) != expected:
+        assert time.monotonic() < deadline, f"expected {expected!r}, and still {observed!r} after {seconds} s"
+        time.sleep(0.05)

@@ -1,0 +1,16 @@
+"""Runs the tests in this folder with unittest's arguments, and prints the summary line that tests/run.sh counts."""
+
+import sys
+import unittest
+from pathlib import Path
+
+arguments = ["run.sh", "discover", "--verbose", "--start-directory", str(Path(__file__).parent), *sys.argv[1:]]
+result = unittest.main(module=None, argv=arguments, exit=False).result
+# A test counts once, however many of its subtests fail.
+failed = {getattr(test, "test_case", test).id() for test, _ in result.failures + result.errors}
+for name in sorted(failed):
+    print(f"FAILED  {name}")
+passed, skipped = max(result.testsRun - len(failed) - len(result.skipped), 0), len(result.skipped)
+is_ok = result.testsRun and not failed
+print(f"test result: {'ok' if is_ok else 'FAILED'}. {passed} passed; {len(failed)} failed; {skipped} ignored")
+sys.exit(not is_ok)
