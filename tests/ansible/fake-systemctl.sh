@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Replaces systemctl on the hosts of hosts.sh, for fabric-node. guests.sh tests the unit under the real systemd.
+# Replaces systemctl on the hosts of hosts.sh, for fabric-node and FRR. guests.sh tests the unit under the real systemd.
 set -eu
 
 # The daemon holds the lock until it has exited.
@@ -32,6 +32,16 @@ stop() {
 if [[ ${2:-} == neutron-* ]]; then
     echo "$*" >>/run/units.log
     printf 'LoadState=loaded\nActiveState=active\n'
+    exit
+fi
+
+if [[ ${2:-} == frr ]]; then
+    case $1 in
+        show) printf 'LoadState=loaded\nActiveState=%s\n' "$([[ -e /run/frr/watchfrr.pid ]] && echo active || echo inactive)" ;;
+        is-enabled) cat /run/frr.enabled ;;
+        enable) echo enabled >/run/frr.enabled ;;
+        *) setsid /usr/lib/frr/frrinit.sh "$1" </dev/null >>/run/frr.log 2>&1 ;;
+    esac
     exit
 fi
 

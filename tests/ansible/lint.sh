@@ -13,5 +13,5 @@ cd "$repo"
 shellcheck -x tests/ansible/*.sh deploy/debian/{prerm,postrm}
 cd deploy/ansible
 MYPYPATH=collections mypy --strict --ignore-missing-imports --cache-dir "$work/mypy" -p ansible_collections.fabric.cluster.plugins
-ansible-doc fabric.cluster.{manifest,endpoint,node_facts,neutron_config} </dev/null >/dev/null
+ansible-doc fabric.cluster.{manifest,endpoint,node_facts,neutron_config,frr_config} </dev/null >/dev/null
 ansible-lint --nocolor --offline --strict . "$here"/*.yml </dev/null

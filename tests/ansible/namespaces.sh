@@ -2,13 +2,13 @@
 # Runs the playbooks against three hosts made of namespaces, installing from the tarball. Needs root and FABRIC_BIN.
 # FABRIC_LONG=1 runs every scenario with both ansible-core versions. FABRIC_PREVIOUS=DIR is the release to upgrade from.
 set -euo pipefail
-# shellcheck source=tests/ansible/hosts.sh
-source "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
+# shellcheck source=tests/ansible/bgp.sh
+source "$(dirname "${BASH_SOURCE[0]}")/bgp.sh"
 
 readonly NOT_A_MEMBER='test ! -e /var/lib/fabric/node.json'
 
 prepare() {
-    "$repo/deploy/setup.sh" --for ansible ${FABRIC_LONG:+--for long}
+    "$repo/deploy/setup.sh" --for ansible --for bgp ${FABRIC_LONG:+--for long}
     build_tarball
 }
 
@@ -147,9 +147,10 @@ upgrade() {
 isolate
 inventory 3 "fabric_package=$work/fabric-node.tar.gz"
 versions=("$venv/bin")
-scenarios=(install_twice modules bad_configuration workloads_ping)
+scenarios=(install_twice modules bad_configuration workloads_ping frr_configuration)
 if [[ -n ${FABRIC_LONG:-} ]]; then
     versions+=(/usr/bin)
+    scenarios+=(frr_changes frr_traffic frr_left_alone)
     scenarios+=(configuration_change stopped_cluster wiped_first_host removal unreachable_first_host check_mode_on_bare_hosts upgrade)
 fi
 for ansible in "${versions[@]}"; do

@@ -5,6 +5,9 @@ fabric_advertise: []
 fabric_config: {}
 fabric_encryption_port: ""
 fabric_encryption_userspace: ""
+fabric_bgp_peers: []
+fabric_bgp_as: ""
+fabric_bgp_router_id: "{{ [fabric_advertise] | flatten | select('match', '[0-9.]+$') | first | default('') }}"
 fabric_cluster_name: fabric
 fabric_create_cluster: true
 fabric_finish_upgrade: true

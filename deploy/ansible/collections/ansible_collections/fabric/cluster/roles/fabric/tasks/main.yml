@@ -26,6 +26,11 @@
     backup: "{{ ansible_facts.fabric.running }}"
   register: fabric_configured
 
+# Before the join, which may need the underlay routes.
+- name: Provide FRR
+  ansible.builtin.include_tasks: frr.yml
+  when: fabric_bgp_peers | length > 0
+
 - name: Become a member
   ansible.builtin.include_tasks: join.yml
   when: not ansible_facts.fabric.member
