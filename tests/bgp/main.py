@@ -1,9 +1,12 @@
 """Runs the tests in this folder with unittest's arguments, and prints the summary line that tests/run.sh counts."""
 
+import resource
 import sys
 import unittest
 from pathlib import Path
 
+_, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
 arguments = ["run.sh", "discover", "--verbose", "--start-directory", str(Path(__file__).parent), *sys.argv[1:]]
 result = unittest.main(module=None, argv=arguments, exit=False).result
 # A test counts once, however many of its subtests fail.

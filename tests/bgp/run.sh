@@ -9,20 +9,22 @@ lab() { "$here/../../deploy/lab.sh" --id "$FABRIC_LAB" "$@"; }
 run_tests() { python3 -B "$here/main.py" "$@"; }
 
 # in_new_lab DAEMON UNITTEST-ARGUMENT…
-in_new_lab() (
+in_new_lab() {
     export FABRIC_LAB=t$$-$1 FABRIC_TMPFS=1
-    lab bgp up --daemon "$1" || exit
+    lab bgp up --daemon "$1"
     trap 'lab down' EXIT
-    run_tests "${@:2}"
-)
+    run_tests "${@:2}" || status=$?
+    trap - EXIT
+    lab down
+}
 
 if [[ -n ${FABRIC_LAB:-} ]]; then
     run_tests "$@"
     exit
 fi
 status=0
-in_new_lab frr "$@" || status=$?
+in_new_lab frr "$@"
 if [[ -n ${FABRIC_LONG:-} ]] && (($# == 0)); then
-    in_new_lab bird --pattern 'test_gateway*.py' || status=$?
+    in_new_lab bird --pattern 'test_gateway*.py'
 fi
 exit "$status"

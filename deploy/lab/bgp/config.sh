@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The routing daemons' configurations. Those of the hosts have nothing that is special to the lab.
+# The routing daemons' configurations. Those of the hosts follow deploy/guide/bgp.md, with shorter timers for a restart.
 
 host_frr_config() {
     local as=$((65000 + ${1#fab})) family
@@ -10,16 +10,20 @@ route-map fabric permit 10
  match interface fabready
  set metric 0
  set origin igp
+ set tag 77
 route-map fabric permit 20
  match interface fabstandby
  set metric 0
  set origin igp
  set as-path prepend $as $as
  set community graceful-shutdown
-route-map fabric-learned permit 10
+ set tag 77
+route-map fabric-in permit 10
  set table 78
-bgp as-path access-list fabric-own permit ^($as ?)*\$
-route-map fabric-own permit 10
+route-map fabric-out permit 10
+ match tag 77
+bgp as-path access-list fabric-own permit ^\$
+route-map fabric-evpn-out permit 10
  match as-path fabric-own
 router bgp $as
  bgp router-id $(host_address "$1")
@@ -37,7 +41,7 @@ router bgp $as
  neighbor $(host_address switch2) peer-group switches
  address-family l2vpn evpn
   neighbor switches activate
-  neighbor switches route-map fabric-own out
+  neighbor switches route-map fabric-evpn-out out
   advertise-all-vni
  exit-address-family
 CONF
@@ -47,8 +51,8 @@ CONF
   redistribute kernel route-map fabric
   neighbor routers activate
   neighbor routers soft-reconfiguration inbound
-  neighbor routers route-map fabric-learned in
-  neighbor routers route-map fabric-own out
+  neighbor routers route-map fabric-in in
+  neighbor routers route-map fabric-out out
  exit-address-family
 CONF
     done
