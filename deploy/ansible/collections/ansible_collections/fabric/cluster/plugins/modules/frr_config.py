@@ -137,8 +137,12 @@ def main() -> None:
         if CONFIG in changed and is_running and not restart_needed:
             reload(module, before[CONFIG])
     diff = [
-        {"before_header": str(path), "before": hide_passwords(before[path]),
-         "after_header": str(path), "after": hide_passwords(after[path])}
+        {
+            "before_header": str(path),
+            "before": hide_passwords(before[path]),
+            "after_header": str(path),
+            "after": hide_passwords(after[path]),
+        }
         for path in changed
     ]
     module.exit_json(changed=bool(changed), diff=diff, installed=installed, restart_needed=restart_needed)
