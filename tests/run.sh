@@ -50,8 +50,8 @@ select_stages() {
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"
     # The soak test has deadlines, so it follows the stages that run in the background.
-    all+=(kernels ansible scenarios demo guide console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
-    [[ -z ${FABRIC_LONG:-} ]] || all+=(openstack/{demo,driver,tempest,ansible})
+    all+=(kernels ansible scenarios bgp/traffic demo guide console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
+    [[ -z ${FABRIC_LONG:-} ]] || all+=(bgp/{demo,soak} openstack/{demo,driver,tempest,ansible})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -68,7 +68,7 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests|openstack/.*)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests|bgp/.*|openstack/.*)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
@@ -103,6 +103,9 @@ run_libvirt() { privileged tests/libvirt/run.sh; }
 run_runtimes() { privileged tests/runtimes/run.sh; }
 run_nics() { privileged tests/nics/run.sh; }
 run_guests() { privileged tests/ansible/guests.sh; }
+run_bgp_traffic() { privileged tests/bgp/run.sh; }
+run_bgp_demo() { privileged bgp_demo; }
+run_bgp_soak() { privileged bgp_soak; }
 run_openstack_demo() { privileged openstack_demo; }
 run_openstack_driver() { privileged tests/openstack/run.sh; }
 run_openstack_tempest() { privileged tests/openstack/tempest.sh; }
@@ -110,6 +113,10 @@ run_openstack_ansible() { privileged tests/ansible/neutron.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 
 soak() { PYTHONPATH=tests python3 -B -m soak; }
+
+bgp_soak() { PYTHONPATH=tests python3 -B -m soak --bgp --seconds 300; }
+
+bgp_demo() { deploy/lab.sh --id "t$$-bgp" bgp; }
 
 openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
 

@@ -59,6 +59,9 @@ spec:
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
+  # Machines behind switches; see deploy/guide/evpn.md. Needs `vni` and cluster version 7. `labels` is optional.
+  #evpn: { vteps: [192.0.2.200/29], accept: [10.0.0.200/29], labels: { zone: metal } }
+
   # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70, or minus 150 in an encrypted domain.
   #mtu: 1430
 
@@ -209,6 +212,7 @@ spec:
   nodes: [fab1, fab2]
   interface: ext0
   nextHops: [203.0.113.1]
+  # `bgp: {}` replaces interface and nextHops, and makes all nodes active; see deploy/guide/bgp.md. Needs cluster version 7.
   snatAddresses: [203.0.113.10]
   # For floating IPs and external load balancers.
   addressPool: [203.0.113.16/28]

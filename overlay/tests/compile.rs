@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "compile/evpn.rs"]
+mod evpn;
 mod lab;
 #[path = "compile/services.rs"]
 mod services;
@@ -210,6 +212,7 @@ fn show_place(place: Location) -> String {
     match place {
         Location::Here => "here".to_owned(),
         Location::Host(node) => host_name(node),
+        Location::External(vtep) => vtep.to_string(),
     }
 }
 

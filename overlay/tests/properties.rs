@@ -186,7 +186,7 @@ proptest! {
                     prop_assert_eq!(&*owner, &(domain.clone(), name.clone()));
                 }
                 for (key, station) in &forwarding.stations {
-                    let at = match station.place { Location::Here => host, Location::Host(other) => other };
+                    let at = if let Location::Host(other) = station.place { other } else { host };
                     let place = places.entry(*key).or_insert((station.endpoint.clone(), at));
                     prop_assert_eq!(&*place, &(station.endpoint.clone(), at), "hosts must agree on an endpoint's location");
                     for address in &station.addresses {

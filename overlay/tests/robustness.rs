@@ -88,6 +88,7 @@ fn model() -> (Model, Ingress, NodeId) {
             "lan".parse().unwrap(),
             Segment {
                 conntrack_zone: 0,
+                stretch: None,
                 vni,
                 mtu: 1430,
                 router: None,

@@ -119,6 +119,8 @@ pub const GATEWAY_HOST: u32 = 1;
 pub const GATEWAY_SNAT4: u32 = 2;
 /// `Gateway::flags`: the gateway has an IPv6 SNAT address.
 pub const GATEWAY_SNAT6: u32 = 4;
+/// `Gateway::flags`: all nodes are active, and use learned routes.
+pub const GATEWAY_BGP: u32 = 8;
 
 /// An SNAT address.
 pub const EXTERNAL_SNAT: u32 = 1;
@@ -137,6 +139,8 @@ pub const HOST_ROUTE_NODE: u32 = 1;
 pub const HOST_ROUTE_ON_LINK: u32 = 2;
 /// The route has several next hops.
 pub const HOST_ROUTE_MULTIPATH: u32 = 4;
+/// This node announces the prefix by BGP.
+pub const HOST_ROUTE_ANNOUNCED: u32 = 8;
 
 /// `Actions::exit`: send on the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
 pub const EXIT_LINK: u32 = 1;
@@ -147,3 +151,5 @@ pub const EXIT_HAIRPIN: u32 = 3;
 /// `Actions::exit`: send on the interface `Flow::target`, to `HostRoute::next_hop`. The kernel's own route lookup might
 /// select a next hop on another interface.
 pub const EXIT_NEXT_HOP: u32 = 4;
+/// `Actions::exit`: send to a next hop in `LEARNED_ROUTES`.
+pub const EXIT_LEARNED: u32 = 5;

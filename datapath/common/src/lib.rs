@@ -32,6 +32,7 @@
 mod layout;
 
 pub mod abi;
+pub mod bgp;
 pub mod checksum;
 pub mod connection;
 pub mod drop;

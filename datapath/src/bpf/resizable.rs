@@ -79,6 +79,7 @@ impl Usage {
                 "NAT_CROWDED",
                 "CHOICES",
                 "STATION_CHOICES",
+                "RETURN_NODES",
                 "TIME_WAIT",
             ],
             Self::Chains => &[

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use datapath_common::{Segment, slot};
+use datapath_common::{NEIGHBOUR_EXTERNAL, NeighbourKey, Segment, slot};
 
 use super::Change;
 use super::covering::Covering;
+use crate::lower::EXTERNAL_OWNER;
 use crate::table::registry::{Key, Operation, Tables};
 use crate::table::tables::vni_of;
 
@@ -21,10 +22,21 @@ pub(super) fn affected_slots(change: &Change<'_>, operations: &[Operation]) -> B
             if matches!(key, Key::Segment(vni) if same_except_floods(change, vni)) {
                 continue;
             }
-            add_slots(&key, tables, &covering, &mut slots);
+            match key {
+                // An address that passes between external machines stays theirs, so their prefix is not affected.
+                Key::Neighbour(key) if is_always_external(change, &key) => {
+                    slots.extend(tables.neighbours.get(&key).map(|it| slot::station(key.vni, it.mac)));
+                }
+                key => add_slots(&key, tables, &covering, &mut slots),
+            }
         }
     }
     slots
+}
+
+fn is_always_external(change: &Change<'_>, key: &NeighbourKey) -> bool {
+    let owners = [change.installed, change.wanted].map(|it| it.neighbours.get(key));
+    owners.iter().flatten().all(|it| it.flags & NEIGHBOUR_EXTERNAL != 0)
 }
 
 /// Whether a segment is unchanged apart from its flood list. BUM frames are never cached, so such a change invalidates
@@ -52,17 +64,22 @@ fn key(operation: &Operation) -> Option<Key> {
 /// Adds to `slots` the generation counters to increment when the map entry `key` changes, so that the cached flows
 /// that use it are invalidated. `tables` is the state before or after the change.
 fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BTreeSet<u32>) {
+    // The prefixes of EVPN belong to no single FDB entry.
+    let slot_of = |vni, mac| match tables.segments.get(&vni) {
+        Some(segment) if mac == EXTERNAL_OWNER => slot::domain(segment.domain),
+        _ => slot::station(vni, mac),
+    };
     match key {
         Key::Port(ifindex) => slots.extend(tables.ports.get(ifindex).map(|port| port.slot)),
         Key::Station(key) => slots.extend(tables.stations.get(key).map(|station| station.slot)),
         Key::Neighbour(key) => {
             let owner = tables.neighbours.get(key).map(|owner| owner.mac);
             let owners = owner.into_iter().chain(covering.address(key));
-            slots.extend(owners.map(|mac| slot::station(key.vni, mac)));
+            slots.extend(owners.map(|mac| slot_of(key.vni, mac)));
         }
         Key::Prefix(key) => {
             let vni = vni_of(key);
-            slots.extend(covering.prefix(*key).map(|mac| slot::station(vni, mac)));
+            slots.extend(covering.prefix(*key).map(|mac| slot_of(vni, mac)));
         }
         Key::Segment(vni) => slots.extend(tables.segments.get(vni).map(|s| slot::domain(s.domain))),
         Key::Domain(number) => {
@@ -89,6 +106,7 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         | Key::Backend(_)
         | Key::SearchHost(_)
         | Key::HostShare(_)
-        | Key::HostRoute(_) => {}
+        | Key::HostRoute(_)
+        | Key::LearnedRoute(_) => {}
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use datapath_common::{Address, HERE, NeighbourKey, ROUTER};
+use datapath_common::{Address, FLOOD_PEER, FloodTarget, HERE, NeighbourKey, ROUTER};
 
 use crate::lower::NO_TUNNEL;
 use crate::table::registry::{Entry, Operation, Tables};
@@ -14,7 +14,7 @@ pub(crate) type StationId = (u32, [u8; 6]);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Installed {
     tables: Tables,
-    /// The number of FDB entries that use each tunnel.
+    /// The number of FDB entries and flood targets that use each tunnel.
     tunnel_users: BTreeMap<u32, usize>,
     /// The keys of `NEIGHBOURS`, indexed by the FDB entry that owns the address.
     addresses: BTreeSet<(StationId, Address)>,
@@ -46,7 +46,7 @@ impl Installed {
         &self.tables
     }
 
-    /// The tunnels that gateways or FDB entries outside `part` use.
+    /// The tunnels that gateways, or FDB entries and flood lists outside `part` use.
     pub(crate) fn tunnels_of_others(&self, part: &Tables) -> BTreeSet<u32> {
         let mine = tunnels_in_use(part);
         let gateways = self
@@ -68,11 +68,13 @@ impl Installed {
     pub(crate) fn record(&mut self, operation: &Operation) {
         match self.tables.update(*operation) {
             Some(Entry::Station(_, station)) => self.count(Some(station.peer), None),
+            Some(Entry::Flood(_, target)) => self.count(flood_peer(&target), None),
             Some(Entry::Neighbour(key, owner)) => drop(self.addresses.remove(&((key.vni, owner.mac), key.address))),
             _ => {}
         }
         match operation {
             Operation::Put(Entry::Station(_, station)) => self.count(None, Some(station.peer)),
+            Operation::Put(Entry::Flood(_, target)) => self.count(None, flood_peer(target)),
             Operation::Put(Entry::Neighbour(key, owner)) => {
                 self.addresses.insert(((key.vni, owner.mac), key.address));
             }
@@ -100,11 +102,17 @@ fn is_tunnel(peer: u32) -> bool {
 }
 
 fn tunnels_in_use(tables: &Tables) -> BTreeMap<u32, usize> {
-    let mut stations = BTreeMap::new();
-    for station in tables.stations.values().filter(|station| is_tunnel(station.peer)) {
-        *stations.entry(station.peer).or_default() += 1;
+    let stations = tables.stations.values().map(|it| it.peer);
+    let peers = stations.chain(tables.floods.values().filter_map(flood_peer));
+    let mut users = BTreeMap::new();
+    for peer in peers.filter(|it| is_tunnel(*it)) {
+        *users.entry(peer).or_default() += 1;
     }
-    stations
+    users
+}
+
+fn flood_peer(target: &FloodTarget) -> Option<u32> {
+    (target.kind == FLOOD_PEER).then_some(target.target)
 }
 
 #[cfg(test)]

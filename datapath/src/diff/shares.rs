@@ -6,7 +6,14 @@ use crate::error::Error;
 use crate::table::registry::{Entry, Operation, Size, Tables};
 
 /// Maps whose entries belong to the host, or of which a domain has only one.
-const EXEMPT: [&str; 5] = ["PEERS", "VTEPS", "HOST_ROUTES", "HOST_SHARES", "DOMAINS"];
+const EXEMPT: [&str; 6] = [
+    "PEERS",
+    "VTEPS",
+    "HOST_ROUTES",
+    "LEARNED_ROUTES",
+    "HOST_SHARES",
+    "DOMAINS",
+];
 
 /// The most entries that a domain may hold while the other domains hold `others`: twice as many as stay free, not
 /// counting a reserve of an eighth. The reserve guarantees 128 domains a minimum.

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use membership::id::NodeId;
 use overlay::fact::Binding;
 use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
@@ -20,7 +19,7 @@ use crate::diff::installed::Installed;
 use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Inputs, Interfaces, Tunnels, assign_tunnel_ids, keep_tunnels_of, lower};
+use crate::lower::{Inputs, Interfaces, Tunnels, keep_tunnels_of, lower};
 use crate::port::binding::HostInterfaces;
 use crate::port::carrier;
 use crate::port::setup::{PortSetup, PortState};
@@ -84,6 +83,7 @@ impl Datapath {
         self.move_connections(&zone_changes, Phase::BeforeSwitch);
         let done = self.state.apply(&operations).and(fits).and(steps_fit);
         self.move_connections(&zone_changes, Phase::AfterSwitch);
+        let announced = self.announce_by_evpn(wanted).await;
         self.release_interfaces(wanted, &operations).await?;
         self.links = self.netlink.links().await?;
         self.device_setup().reconcile(false).await?;
@@ -98,7 +98,7 @@ impl Datapath {
         .await;
         let waits = |endpoint: &EndpointName| matches!(ports.get(endpoint), Some(PortState::Waiting(_)));
         self.ports.watch.set(self.node, wanted, waits, &self.links);
-        done?;
+        done.and(announced)?;
         self.monitors.audit_rules.set(wanted);
         self.save_local_stations(wanted);
         debug!(domain = %wanted.domain, operations = operations.len(), "applied");
@@ -220,19 +220,10 @@ impl Datapath {
     /// Assigns IDs and routes to the tunnels to a domain's hosts. Installed tunnels keep their routes, provided that
     /// route events are being tracked.
     pub(crate) async fn tunnels(&mut self, wanted: &Forwarding, installed: &Tables) -> Result<Tunnels, Error> {
-        let ends: BTreeMap<NodeId, Ends> = wanted
-            .hosts
-            .iter()
-            .filter_map(|(host, vtep)| Some((*host, self.local.tunnel(vtep)?)))
-            .collect();
-        for host in wanted.hosts.keys().filter(|host| !ends.contains_key(host)) {
+        let (planned, tunnels) = Tunnels::plan(wanted, &self.local, &installed.peers);
+        for host in wanted.hosts.keys().filter(|host| !planned.hosts.contains_key(host)) {
             warn!(%host, "no tunnel: the peer has a different tunnel port or no address family in common with this node");
         }
-        let numbers = assign_tunnel_ids(&installed.peers, ends.values().map(|(_, remote)| *remote));
-        let tunnels: BTreeMap<u32, Ends> = ends
-            .values()
-            .filter_map(|ends| Some((*numbers.get(&ends.1)?, *ends)))
-            .collect();
         let is_routed = |number: &u32, (local, _): &Ends| {
             let peer = installed.peers.get(number);
             peer.is_some_and(|peer| peer.local == address(*local)) && self.underlay.routes_in_sync
@@ -242,11 +233,7 @@ impl Datapath {
         let (mut peers, uplinks) = nexthop::route_peers(&self.netlink, &self.links, &unrouted).await?;
         self.underlay.uplinks.extend(uplinks);
         peers.extend(routed.keys().filter_map(|number| installed.peers.get_key_value(number)));
-        let hosts = ends
-            .iter()
-            .filter_map(|(host, (_, remote))| Some((*host, *numbers.get(remote)?)))
-            .collect();
-        Ok(Tunnels { hosts, peers })
+        Ok(Tunnels { peers, ..planned })
     }
 
     /// Cleans up interfaces that have stopped being ports of the domain. Our own veths are deleted. Other interfaces

@@ -12,7 +12,9 @@ use overlay::object::domain::{DefaultPolicy, Encapsulation};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::bgp::Bgp;
 use super::edge::Edges;
+use super::evpn::Shadows;
 use super::incremental::LocalStations;
 use super::refresh::Refresh;
 use super::status::{self, CountsCache, Status};
@@ -60,6 +62,8 @@ pub struct Datapath {
     pub(crate) steps: Steps,
     pub(crate) ports: Ports,
     pub(crate) edges: Edges,
+    pub(crate) bgp: Bgp,
+    pub(crate) shadows: Shadows,
     /// The local FDB entries of each domain whose last update succeeded, for incremental updates.
     pub(crate) local_stations: BTreeMap<DomainName, LocalStations>,
     pub(crate) netlink: Netlink,
@@ -117,6 +121,8 @@ impl Datapath {
             functions: Functions::default(),
             ports: Ports::default(),
             edges: Edges::default(),
+            bgp: Bgp::default(),
+            shadows: Shadows::default(),
             local_stations: BTreeMap::new(),
             netlink: Netlink::connect()?,
             links: BTreeMap::new(),
@@ -134,6 +140,7 @@ impl Datapath {
             }
         }
         datapath.links = datapath.netlink.links().await?;
+        datapath.adopt_shadows();
         datapath.activate_unless_upgrading()?;
         datapath.device_setup().reconcile(true).await?;
         datapath.sync_with_kernel(LINKS | ROUTES | NEIGHBOURS).await?;

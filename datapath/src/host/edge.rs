@@ -9,6 +9,7 @@ use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::slot;
 use overlay::forwarding::backends::Health;
 use overlay::name::DomainName;
+use tracing::warn;
 
 use super::datapath::Datapath;
 use crate::bpf::attach::Hook;
@@ -18,7 +19,7 @@ use crate::lower::edge::LocalEdge;
 use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
 use crate::monitor::nat_gc::{NatTables, SharedEdges};
-use crate::sys::host_routes::first_free_port;
+use crate::sys::host_routes::{HostRoute, first_free_port};
 use crate::sys::links::fnv1a;
 use crate::sys::offload;
 use crate::table::registry::{Entry, Operation, Tables};
@@ -71,7 +72,13 @@ impl Datapath {
 
     /// Opens the monitor that computes the input of [`Self::set_uplinks`].
     pub fn gateway_monitor(&self) -> Result<GatewayMonitor, Error> {
-        GatewayMonitor::open(&self.stubs.ebpf, self.local, &self.encryption)
+        GatewayMonitor::open(
+            &self.stubs.ebpf,
+            self.node,
+            self.local,
+            &self.encryption,
+            self.bgp.learned.subscribe(),
+        )
     }
 
     /// Opens the translation maps for use on another thread.
@@ -141,24 +148,29 @@ impl Datapath {
     pub(crate) async fn refresh_host_routes(&mut self) -> Result<(), Error> {
         self.write_shares(|_| {})?;
         let tables = self.state.installed.tables();
-        let wanted = match &self.edges.protected {
+        let wanted = match self.edges.protected.clone() {
             _ if tables.gateways.is_empty() && tables.host_routes.is_empty() => return Ok(()),
             _ if tables.gateways.is_empty() => {
                 self.edges.routed = Some(BTreeSet::new());
+                self.set_learned_routes(&[], &[])?;
                 Tables::default()
             }
             Some(nodes) => {
+                let addresses = self.netlink.addresses().await?;
+                let mut routes = self.netlink.host_routes(self.bgp_table()).await?;
+                self.set_learned_routes(&routes, &addresses)?;
+                routes.retain(HostRoute::is_main);
                 let host = Host {
                     links: &self.links,
-                    addresses: &self.netlink.addresses().await?,
+                    addresses: &addresses,
                     first_port: first_free_port(),
                 };
-                let routes = self.netlink.host_routes().await?;
                 self.edges.routed = Some(host.interfaces(&routes));
-                host.lower(routes, nodes)
+                host.lower(routes, &nodes)
             }
             None => return Ok(()),
         };
+        let tables = self.state.installed.tables();
         let installed = Tables {
             host_routes: tables.host_routes.clone(),
             ..Tables::default()
@@ -170,7 +182,7 @@ impl Datapath {
         self.attach_outside()
     }
 
-    /// Attaches to the gateways' interfaces, and in mode `host` to those that have routes.
+    /// Attaches to the gateways' interfaces, in mode `host` to those that have routes, and with BGP to all that may peer.
     fn attach_outside(&mut self) -> Result<(), Error> {
         let tables = self.state.installed.tables();
         let allowed: BTreeSet<u64> = tables
@@ -187,19 +199,28 @@ impl Datapath {
             .filter_map(|ifindex| self.links.get(ifindex));
         let routed = routed.filter(|it| allowed.contains(&0) || allowed.contains(&fnv1a(it.name.as_bytes())));
         let uplinks = self.state.maps.uplinks.read()?.into_values().map(|it| it.ifindex);
-        let wanted: BTreeSet<u32> = routed
-            .map(|it| it.ifindex)
-            .chain(uplinks)
-            .filter(|it| !tables.ports.contains_key(it))
-            .collect();
+        let required = BTreeSet::from_iter(routed.map(|it| it.ifindex).chain(uplinks));
+        let all = required.iter().chain(self.bgp.interfaces.iter().flatten());
+        let wanted = BTreeSet::from_iter(all.copied().filter(|it| !tables.ports.contains_key(it)));
         for link in wanted.iter().filter_map(|ifindex| self.links.get(ifindex)) {
             if !self.stubs.attached.contains(&(link.ifindex, Hook::FromOutside)) {
                 offload::disable_lro(&link.name);
-                self.stubs.attach(link, Hook::ToOutside)?;
-                self.stubs.attach(link, Hook::FromOutside)?;
+                let hooks = [Hook::ToOutside, Hook::FromOutside];
+                match hooks.into_iter().try_for_each(|hook| self.stubs.attach(link, hook)) {
+                    Err(error) if !required.contains(&link.ifindex) => {
+                        warn!(
+                            interface = link.name,
+                            error = error.with_causes(),
+                            "cannot receive outside traffic"
+                        );
+                    }
+                    attached => attached?,
+                }
             }
         }
-        if self.upgrade.is_pending() || self.edges.routed.is_none() && !allowed.is_empty() {
+        let is_incomplete =
+            self.edges.routed.is_none() && !allowed.is_empty() || self.bgp.interfaces.is_none() && self.is_bgp_node();
+        if self.upgrade.is_pending() || is_incomplete {
             return Ok(());
         }
         self.stubs.remove_stale(&self.links, Hook::ToOutside, &wanted)?;

@@ -14,7 +14,7 @@ use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
 use crate::lower::policy::{Extent, extend_scope};
-use crate::lower::{Inputs, Interfaces, lower_with};
+use crate::lower::{EXTERNAL_OWNER, Inputs, Interfaces, lower_with};
 use crate::port::carrier;
 use crate::port::setup::PortState;
 use crate::table::registry::{Operation, Tables};
@@ -96,6 +96,7 @@ impl Datapath {
             .apply(&mut self.state, &wanted, &numbers, &interfaces)?
             .map_err(|_| whole())?;
         self.state.apply(&operations)?;
+        self.announce_by_evpn(&wanted).await?;
         let peers = self.state.installed.tables().peers.clone();
         let ports = if is_untouched {
             ports
@@ -181,7 +182,7 @@ pub(crate) fn extent(change: &Change) -> Extent<'_> {
     }
 }
 
-/// The FDB entries to compare: the changed ones, the local ones and the routers.
+/// The FDB entries to compare: the changed ones, the local ones, the routers, and the owner of the prefixes of EVPN.
 pub(crate) fn affected_stations(change: &Change, wanted: &Forwarding) -> BTreeSet<StationId> {
     let keys = change.stations.keys().chain(wanted.stations.keys());
     let stations = keys.map(|(vni, mac)| (vni.get(), mac.octets()));
@@ -189,7 +190,8 @@ pub(crate) fn affected_stations(change: &Change, wanted: &Forwarding) -> BTreeSe
         let router = wanted.routers.get(segment.router.as_ref()?)?;
         Some((segment.vni.get(), router.mac.octets()))
     });
-    stations.chain(routers).collect()
+    let external = wanted.networks.values().map(|it| (it.vni.get(), EXTERNAL_OWNER));
+    stations.chain(routers).chain(external).collect()
 }
 
 /// The operations of an incremental update, or `None` if a full one is needed. `tables` and `mine` are the desired and

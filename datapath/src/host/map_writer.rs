@@ -9,7 +9,6 @@ use std::net::IpAddr;
 
 use aya::Ebpf;
 use datapath_common::Peer;
-use membership::id::NodeId;
 use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
 
@@ -19,7 +18,7 @@ use crate::config::Config;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Inputs, Interface, LocalVtep, Tunnels, assign_tunnel_ids, lower};
+use crate::lower::{Inputs, Interface, LocalVtep, Tunnels, lower};
 use crate::monitor::audits::{AuditCount, AuditRules};
 use crate::monitor::drops::{self, DropCount};
 use crate::table::ids::{LocalIds, Name};
@@ -99,21 +98,13 @@ impl MapWriter {
         installed: &BTreeMap<u32, Peer>,
         route: impl Fn(IpAddr, IpAddr) -> Peer,
     ) -> Tunnels {
-        let hosts = wanted.hosts.iter();
-        let ends: BTreeMap<NodeId, (IpAddr, IpAddr)> = hosts
-            .filter_map(|(host, vtep)| Some((*host, self.local.tunnel(vtep)?)))
-            .collect();
-        let numbers = assign_tunnel_ids(installed, ends.values().map(|(_, remote)| *remote));
-        let number = |(_, remote): &(IpAddr, IpAddr)| numbers.get(remote).copied();
-        let peers = ends.values();
+        let (planned, ends) = Tunnels::plan(wanted, &self.local, installed);
+        let peers = ends
+            .into_iter()
+            .map(|(number, (local, remote))| (number, route(local, remote)));
         Tunnels {
-            hosts: ends
-                .iter()
-                .filter_map(|(host, ends)| Some((*host, number(ends)?)))
-                .collect(),
-            peers: peers
-                .filter_map(|ends| Some((number(ends)?, route(ends.0, ends.1))))
-                .collect(),
+            peers: peers.collect(),
+            ..planned
         }
     }
 

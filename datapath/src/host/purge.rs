@@ -13,6 +13,8 @@ use crate::bpf::bpffs::{Pins, entries, parse_hook};
 use crate::bpf::expedited_rcu::ExpeditedRcu;
 use crate::encryption::namespace;
 use crate::error::Error;
+use crate::evpn;
+use crate::monitor::gateway::export;
 use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
 use crate::underlay::device;
@@ -29,7 +31,7 @@ pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
         let released = release_neighbours(&netlink, &BTreeMap::new()).await?;
         lines.extend((released > 0).then(|| format!("{released} managed neighbours")));
     }
-    purge_veths(&netlink, node, &mut lines).await?;
+    purge_links(&netlink, node, &mut lines).await?;
     device::purge(&netlink, node, &mut lines).await?;
     lines.extend(namespace::purge(node)?.map(|path| format!("namespace {}", path.display())));
     let links = netlink.links().await?;
@@ -57,11 +59,14 @@ pub(crate) async fn purge_pins(
     Ok(())
 }
 
-async fn purge_veths(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -> Result<(), Error> {
+async fn purge_links(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -> Result<(), Error> {
     for link in netlink.links().await?.values() {
         if let Some((domain, endpoint)) = owner_of(link, node) {
             netlink.delete(link).await?;
             lines.push(format!("veth {} of {domain}/{endpoint}", link.name));
+        } else if link.alias == export::alias(node) || evpn::devices::identify(link, node).is_some() {
+            netlink.delete(link).await?;
+            lines.push(format!("{}, which the routing daemon read", link.name));
         } else if is_unfinished(link, node) {
             netlink.delete(link).await?;
             lines.push(format!("{}, which was being made", link.name));

@@ -165,6 +165,9 @@ impl Datapath {
                 happened |= ROUTES;
             }
         }
+        if happened & (LINKS | ROUTES | NEIGHBOURS) != 0 || self.shadows.is_waiting() {
+            self.sync_shadows().await?;
+        }
         if happened & (LINKS | ROUTES | NEIGHBOURS) == 0 {
             return Ok(());
         }

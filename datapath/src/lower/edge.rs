@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use datapath_common::bgp::BGP_UPLINK;
 use datapath_common::gateway::{self as map, External};
 use datapath_common::nat::{BlockKey, NatKey, PortBlock, Service, backend_id};
 use datapath_common::{Address, HERE, StationKey, ZONE_SHIFT};
@@ -130,11 +131,14 @@ impl LocalEdge {
         let value = map::Gateway {
             uplink: if host {
                 spec.interface.as_ref().map_or(0, |name| fnv1a(name.as_bytes()))
+            } else if spec.bgp.is_some() {
+                BGP_UPLINK
             } else {
                 gateway.failover_group()
             },
             domain: self.ids.domain,
             flags: flag(host, map::GATEWAY_HOST)
+                | flag(spec.bgp.is_some(), map::GATEWAY_BGP)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv4), map::GATEWAY_SNAT4)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv6), map::GATEWAY_SNAT6),
             nodes: std::array::from_fn(|position| match gateway.nodes.get(position) {

@@ -5,7 +5,7 @@ use datapath_common as map;
 use ipnet::IpNet;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Sharing, host_bits};
 
-use super::{Inputs, NO_TUNNEL, flag, identity, port_flags};
+use super::{EXTERNAL_OWNER, Inputs, NO_TUNNEL, flag, identity, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
@@ -24,7 +24,8 @@ pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Table
                 .stations
                 .insert(station_key(vni, mac), map::Station { groups, ..value });
         }
-        let neighbour = map::Neighbour { mac, flags: 0 };
+        let flags = flag(matches!(station.place, Location::External(_)), map::NEIGHBOUR_EXTERNAL);
+        let neighbour = map::Neighbour { mac, flags };
         for ip in &station.addresses {
             let address = address(*ip);
             tables
@@ -47,6 +48,7 @@ pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Table
         }
     }
     routers(wanted, tables);
+    external_prefixes(wanted, tables);
     for frontend in wanted.edge.frontends() {
         if let Some(segment) = frontend
             .network
@@ -74,6 +76,26 @@ fn shared_sources(sharing: &Sharing, (vni, mac): (u32, [u8; 6]), peer: u32, tabl
             let mut key = prefix_key(vni, prefix);
             key.data.family = map::sharer_family(sender, prefix.addr().is_ipv4());
             tables.prefixes.entry(key).or_insert(map::Neighbour { mac, flags });
+        }
+    }
+}
+
+/// Adds the trusted VTEPs of the segments that use EVPN, and the addresses that their machines may use.
+fn external_prefixes(wanted: &Forwarding, tables: &mut Tables) {
+    let owner = map::Neighbour {
+        mac: EXTERNAL_OWNER,
+        flags: map::NEIGHBOUR_EXTERNAL,
+    };
+    for segment in wanted.networks.values() {
+        let Some(stretch) = &segment.stretch else { continue };
+        for prefix in stretch.spec.accept.iter() {
+            let key = prefix_key(segment.vni.get(), &prefix.net());
+            tables.prefixes.entry(key).or_insert(owner);
+        }
+        for prefix in stretch.spec.vteps.iter() {
+            let mut key = prefix_key(segment.vni.get(), &prefix.net());
+            key.data.family = map::FAMILY_VTEP;
+            tables.prefixes.insert(key, owner);
         }
     }
 }
@@ -114,6 +136,12 @@ fn routers(wanted: &Forwarding, tables: &mut Tables) {
 
 /// Builds an FDB entry without an identity. Returns `None` for a local endpoint without an interface.
 fn fdb_entry(station: &FdbEntry, slot: u32, inputs: &Inputs<'_>) -> Option<map::Station> {
+    let remote = |tunnel: Option<&u32>, flags| map::Station {
+        peer: tunnel.copied().unwrap_or(NO_TUNNEL),
+        flags,
+        slot,
+        ..map::Station::ZERO
+    };
     match station.place {
         Location::Here => inputs.interfaces.get(&station.endpoint).map(|interface| map::Station {
             peer: map::HERE,
@@ -124,15 +152,8 @@ fn fdb_entry(station: &FdbEntry, slot: u32, inputs: &Inputs<'_>) -> Option<map::
             zero: 0,
             groups: [0; 4],
         }),
-        Location::Host(host) => Some(map::Station {
-            peer: inputs.tunnels.hosts.get(&host).copied().unwrap_or(NO_TUNNEL),
-            ifindex: 0,
-            endpoint: 0,
-            flags: 0,
-            slot,
-            zero: 0,
-            groups: [0; 4],
-        }),
+        Location::Host(host) => Some(remote(inputs.tunnels.hosts.get(&host), 0)),
+        Location::External(vtep) => Some(remote(inputs.tunnels.external.get(&vtep), map::STATION_EXTERNAL)),
     }
 }
 

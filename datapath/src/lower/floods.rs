@@ -1,5 +1,5 @@
 //! Lowers the flood list of a segment, which receives its BUM frames: every local port in the segment, including the
-//! sender, and every remote host that has an FDB entry in it.
+//! sender, and every remote host that has an FDB entry in it, and the external VTEPs that ask for them.
 
 use datapath_common::{FLOOD_PEER, FLOOD_PORT, FloodTarget, MemberKey};
 use overlay::forwarding::{Forwarding, Segment};
@@ -53,9 +53,11 @@ fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>) -> Vec<Flo
     targets.collect()
 }
 
-/// The segment's remote hosts that have a tunnel.
+/// The segment's remote hosts and external VTEPs that have a tunnel.
 fn hosts(segment: &Segment, inputs: &Inputs<'_>) -> Vec<FloodTarget> {
     let numbers = segment.members.iter().filter_map(|host| inputs.tunnels.hosts.get(host));
+    let external = segment.stretch.iter().flat_map(|it| &it.flood);
+    let numbers = numbers.chain(external.filter_map(|vtep| inputs.tunnels.external.get(vtep)));
     let target = |number: &u32| FloodTarget {
         kind: FLOOD_PEER,
         target: *number,

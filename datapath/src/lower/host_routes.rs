@@ -4,14 +4,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use datapath_common::gateway::{self as map, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK};
+use datapath_common::bgp::EXPORT_MAC;
+use datapath_common::gateway::{
+    self as map, HOST_ROUTE_ANNOUNCED, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
+};
 use datapath_common::nat::{HOST_DOMAIN, HostShare};
 use ipnet::IpNet;
 
 use super::{flag, routes};
 use crate::sys::host_routes::HostRoute;
 use crate::sys::links::fnv1a;
-use crate::sys::netlink::{InterfaceAddress, Link};
+use crate::sys::netlink::{InterfaceAddress, Kind, Link};
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
@@ -34,7 +37,9 @@ pub(crate) struct Host<'a> {
 
 impl Host<'_> {
     pub(crate) fn lower(&self, mut routes: Vec<HostRoute>, nodes: &BTreeSet<IpAddr>) -> Tables {
-        routes.retain(is_global);
+        // The tap of the ready routes vanishes with the daemon. The bridge of the standby routes has the same ones.
+        let is_transient = |link: &Link| link.mac == EXPORT_MAC && link.kind == Kind::Tun;
+        routes.retain(|it| is_global(it) && !self.links.get(&it.ifindex).is_some_and(is_transient));
         routes.sort_by_key(|it| Reverse(it.metric));
         let own = routes.iter().filter(|it| it.local).map(|it| it.prefix);
         let node = |prefix: IpNet| map::HostRoute {
@@ -47,11 +52,12 @@ impl Host<'_> {
             ..UNREACHABLE
         };
         let mut tables = Tables::default();
-        tables.host_routes.extend(
-            routes
-                .iter()
-                .map(|it| (routes::key(&it.prefix), self.route(it).unwrap_or(UNREACHABLE))),
-        );
+        for route in &routes {
+            let mut value = self.route(route).unwrap_or(UNREACHABLE);
+            let is_announced = self.links.get(&route.ifindex).is_some_and(|it| it.mac == EXPORT_MAC);
+            value.flags |= flag(is_announced, HOST_ROUTE_ANNOUNCED);
+            tables.host_routes.insert(routes::key(&route.prefix), value);
+        }
         tables.host_routes.extend(
             own.chain(nodes.iter().copied().map(IpNet::from))
                 .map(|it| (routes::key(&it), node(it))),
@@ -108,7 +114,7 @@ impl Host<'_> {
     }
 }
 
-fn is_global(route: &HostRoute) -> bool {
+pub(super) fn is_global(route: &HostRoute) -> bool {
     !is_link_local(route.prefix.addr()) && !route.prefix.addr().is_multicast()
 }
 

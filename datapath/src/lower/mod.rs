@@ -8,6 +8,7 @@ pub(crate) mod edge;
 mod fdb;
 mod floods;
 pub(crate) mod host_routes;
+pub(crate) mod learned_routes;
 pub(crate) mod maglev;
 pub(crate) mod policy;
 pub(crate) mod routes;
@@ -29,7 +30,7 @@ use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::{Encapsulation, Encryption};
 
 use self::policy::Extent;
-pub(crate) use tunnels::{LocalVtep, Tunnels, assign_tunnel_ids, keep_tunnels_of};
+pub(crate) use tunnels::{LocalVtep, Tunnels, keep_tunnels_of};
 
 use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
@@ -49,6 +50,9 @@ pub struct Interface {
 
 /// The tunnel ID in FDB entries whose host has no tunnel. It is never allocated, so packets to them have no route.
 pub(crate) const NO_TUNNEL: u32 = u32::MAX - 1;
+
+/// The MAC address in the entries of `PREFIXES` that list a segment's external VTEPs, and their machines' addresses.
+pub(crate) const EXTERNAL_OWNER: [u8; 6] = [0; 6];
 
 /// The interfaces of the ports that have one.
 pub(crate) type Interfaces = BTreeMap<EndpointName, Interface>;
@@ -80,7 +84,9 @@ pub(crate) fn lower(wanted: &Forwarding, inputs: Inputs<'_>) -> Tables {
 
 /// Like [`lower`], but `wanted` may have only some FDB entries. It must have all local ones.
 pub(crate) fn lower_with(wanted: &Forwarding, extent: Extent<'_>, mut inputs: Inputs<'_>) -> Tables {
-    let vteps = inputs.tunnels.peers.iter().map(|(number, peer)| (peer.remote, *number));
+    let is_host = |number: &u32| !inputs.tunnels.external.values().any(|it| it == number);
+    let hosts = inputs.tunnels.peers.iter().filter(|(number, _)| is_host(number));
+    let vteps = hosts.map(|(number, peer)| (peer.remote, *number));
     let mut tables = Tables {
         peers: inputs.tunnels.peers.clone(),
         vteps: vteps.collect(),

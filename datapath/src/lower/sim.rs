@@ -52,6 +52,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         flood: false,
         members: [].into(),
         conntrack_zone: 0,
+        stretch: None,
         services: Default::default(),
     };
     let port = Port {
@@ -111,6 +112,7 @@ pub(crate) fn routed(domain: &str) -> Forwarding {
         flood: false,
         members: [].into(),
         conntrack_zone: 0,
+        stretch: None,
         services: Default::default(),
     };
     wanted.networks.insert(label("far"), far);
@@ -202,6 +204,7 @@ pub(crate) fn interfaces() -> Interfaces {
 pub(crate) fn tunnels() -> Tunnels {
     Tunnels {
         hosts: [(remote_node(), 5)].into(),
+        external: BTreeMap::new(),
         peers: [(5, peer("192.0.2.2"))].into(),
     }
 }

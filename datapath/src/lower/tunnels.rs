@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use datapath_common as map;
 use membership::id::NodeId;
 use overlay::fact::Vtep;
+use overlay::forwarding::Forwarding;
 
 use crate::table::registry::Tables;
 use crate::table::tables::address;
@@ -15,8 +16,47 @@ use crate::table::tables::address;
 pub(crate) struct Tunnels {
     /// The tunnel ID of each host that has a tunnel.
     pub(crate) hosts: BTreeMap<NodeId, u32>,
+    /// The tunnel ID of each external VTEP.
+    pub(crate) external: BTreeMap<Ipv4Addr, u32>,
     /// The tunnels, by ID.
     pub(crate) peers: BTreeMap<u32, map::Peer>,
+}
+
+impl Tunnels {
+    /// Assigns IDs to the tunnels that a domain needs. Returns them without `peers`, and the local and remote address of each ID.
+    pub(crate) fn plan(
+        wanted: &Forwarding,
+        local: &LocalVtep,
+        installed: &BTreeMap<u32, map::Peer>,
+    ) -> (Self, BTreeMap<u32, (IpAddr, IpAddr)>) {
+        let hosts = Vec::from_iter(
+            wanted
+                .hosts
+                .iter()
+                .filter_map(|(host, vtep)| Some((*host, local.tunnel(vtep)?))),
+        );
+        let vteps = wanted
+            .networks
+            .values()
+            .flat_map(|it| &it.stretch)
+            .flat_map(|it| &it.vteps);
+        let external = Vec::from_iter(vteps.filter_map(|it| Some((*it, (local.ipv4?.into(), IpAddr::from(*it))))));
+        let all = hosts.iter().map(|it| it.1).chain(external.iter().map(|it| it.1));
+        let numbers = assign_tunnel_ids(installed, all.clone().map(|(_, remote)| remote));
+        let number = |(_, remote): &(IpAddr, IpAddr)| numbers.get(remote).copied();
+        let tunnels = Self {
+            hosts: hosts
+                .iter()
+                .filter_map(|(host, ends)| Some((*host, number(ends)?)))
+                .collect(),
+            external: external
+                .iter()
+                .filter_map(|(vtep, ends)| Some((*vtep, number(ends)?)))
+                .collect(),
+            peers: BTreeMap::new(),
+        };
+        (tunnels, all.filter_map(|ends| Some((number(&ends)?, ends))).collect())
+    }
 }
 
 /// This host's tunnel addresses and UDP ports.
@@ -46,7 +86,7 @@ impl LocalVtep {
 }
 
 /// Assigns a tunnel ID to each remote address. Installed tunnels keep their IDs, and new ones get the lowest free ones.
-pub(crate) fn assign_tunnel_ids(
+fn assign_tunnel_ids(
     installed: &BTreeMap<u32, map::Peer>,
     remotes: impl IntoIterator<Item = IpAddr>,
 ) -> BTreeMap<IpAddr, u32> {

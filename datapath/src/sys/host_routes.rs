@@ -10,6 +10,7 @@ use rtnetlink::packet_route::route::{
 };
 
 use super::netlink::{Netlink, gateway, route_mtu};
+use super::nexthops::{self, NextHop};
 use crate::error::Error;
 
 /// Maximum number of routes kept per family. Beyond it only default and local routes are kept, which suffices for a
@@ -19,7 +20,9 @@ const ROUTES_MAX: usize = 16_384;
 const DEFAULT_FIRST_PORT: u32 = 61_000;
 const PORTS_MIN: u32 = 1024;
 
-/// A route of the main table, or a local route.
+pub(crate) const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+
+/// A route of any table.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostRoute {
     pub(crate) prefix: IpNet,
@@ -32,10 +35,28 @@ pub(crate) struct HostRoute {
     pub(crate) source: Option<IpAddr>,
     pub(crate) mtu: Option<u32>,
     pub(crate) metric: u32,
+    pub(crate) table: u32,
+    /// All of its usable next hops; empty unless it is a unicast route.
+    pub(crate) hops: Vec<NextHop>,
+    /// Set if only a nexthop object has the next hops, as with `nexthop_compat_mode=0`.
+    pub(crate) nexthop_id: Option<u32>,
+}
+
+impl HostRoute {
+    /// Whether the host itself uses it.
+    pub(crate) fn is_main(&self) -> bool {
+        self.table == MAIN_TABLE || self.local && self.prefix.prefix_len() > 0
+    }
+
+    fn set_hops(&mut self, hops: Vec<NextHop>) {
+        let first = hops.first().copied().unwrap_or_default();
+        (self.ifindex, self.gateway, self.hops) = (first.ifindex, first.gateway, hops);
+    }
 }
 
 impl Netlink {
-    pub(crate) async fn host_routes(&self) -> Result<Vec<HostRoute>, Error> {
+    /// The local routes, and those of the main table and of one more `table`.
+    pub(crate) async fn host_routes(&self, table: u32) -> Result<Vec<HostRoute>, Error> {
         let mut routes = Vec::new();
         for (request, any) in [
             (
@@ -51,7 +72,17 @@ impl Netlink {
             let mut messages = std::pin::pin!(self.handle.route().get(request).execute());
             while let Some(message) = messages.try_next().await.map_err(Error::netlink("list routes"))? {
                 let route = parse(&message, any).filter(|_| message.header.address_family == family);
+                let route = route.filter(|it| it.is_main() || it.table == table);
                 routes.extend(route.filter(|it| routes.len() < most || it.local || it.prefix.prefix_len() == 0));
+            }
+        }
+        if routes.iter().any(|it| it.nexthop_id.is_some()) {
+            let objects = nexthops::read()?;
+            for route in &mut routes {
+                if let Some(hops) = route.nexthop_id.and_then(|id| objects.get(&id)) {
+                    route.other_interfaces = hops.iter().skip(1).map(|it| it.ifindex).collect();
+                    route.set_hops(hops.clone());
+                }
             }
         }
         Ok(routes)
@@ -69,6 +100,7 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
     let mut route = HostRoute {
         local: header.kind == RouteType::Local,
         mtu: route_mtu(message),
+        table: header.table.into(),
         ..HostRoute::default()
     };
     for attribute in &message.attributes {
@@ -77,12 +109,18 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
             RouteAttribute::PrefSource(address) => route.source = ip(address),
             RouteAttribute::Oif(ifindex) => route.ifindex = *ifindex,
             RouteAttribute::Priority(metric) => route.metric = *metric,
+            RouteAttribute::Table(table) => route.table = *table,
+            RouteAttribute::NhId(id) => route.nexthop_id = Some(*id),
             RouteAttribute::MultiPath(hops) => {
-                let hop = hops.iter().find(|hop| {
-                    !hop.flags
-                        .intersects(RouteNextHopFlags::Dead | RouteNextHopFlags::Linkdown)
-                })?;
-                (route.ifindex, route.gateway) = (hop.interface_index, hop.attributes.iter().find_map(gateway));
+                let unusable = RouteNextHopFlags::Dead | RouteNextHopFlags::Linkdown;
+                let usable = hops
+                    .iter()
+                    .filter(|it| !it.flags.intersects(unusable))
+                    .map(|it| NextHop {
+                        ifindex: it.interface_index,
+                        gateway: it.attributes.iter().find_map(gateway),
+                    });
+                route.set_hops(Some(Vec::from_iter(usable)).filter(|it| !it.is_empty())?);
                 route.other_interfaces = hops
                     .iter()
                     .map(|it| it.interface_index)
@@ -93,10 +131,16 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
         }
     }
     if header.kind != RouteType::Unicast {
-        route.ifindex = 0;
+        (route.ifindex, route.hops, route.nexthop_id) = Default::default();
+    } else if route.ifindex != 0 {
+        route.nexthop_id = None;
+        if route.hops.is_empty() {
+            let (ifindex, gateway) = (route.ifindex, route.gateway);
+            route.hops.push(NextHop { ifindex, gateway });
+        }
     }
     route.prefix = IpNet::new(destination, header.destination_prefix_length).ok()?;
-    (header.table == RouteHeader::RT_TABLE_MAIN || route.local && route.prefix.prefix_len() > 0).then_some(route)
+    Some(route)
 }
 
 /// The lowest port for masquerading.

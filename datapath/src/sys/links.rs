@@ -82,17 +82,7 @@ impl Netlink {
     pub(crate) async fn disable_host_stack(&self, link: &Link, mtu: u32) -> Result<(), Error> {
         set_ipv6(&link.name, "disable_ipv6", "1")?;
         let name = &link.name;
-        match self
-            .change(
-                addr_gen_mode(link.ifindex, In6AddrGenMode::None),
-                format!("quiet {name}"),
-            )
-            .await
-        {
-            // A kernel without IPv6 rejects the request, but generates no IPv6 addresses anyway.
-            Err(e) if matches!(e.errno(), Some(nix::libc::EAFNOSUPPORT | nix::libc::EOPNOTSUPP)) => {}
-            other => other?,
-        }
+        self.disable_link_local(link).await?;
         if !link.no_arp {
             let message = LinkUnspec::new_with_index(link.ifindex).arp(false).build();
             self.change(message, format!("switch ARP off on {name}")).await?;

@@ -2,8 +2,10 @@
 
 pub(crate) mod bpf_syscall;
 pub(crate) mod capture;
+pub(crate) mod devices;
 mod dump;
 pub(crate) mod events;
+pub(crate) mod fdb;
 pub(crate) mod file;
 pub(crate) mod grace;
 pub(crate) mod host_routes;
@@ -12,6 +14,7 @@ pub(crate) mod links;
 pub(crate) mod map_handle;
 pub(crate) mod netlink;
 pub(crate) mod netns;
+pub(crate) mod nexthops;
 pub(crate) mod offload;
 pub(crate) mod packet_socket;
 pub(crate) mod qdisc;

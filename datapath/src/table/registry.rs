@@ -62,6 +62,8 @@ macro_rules! map_table {
                 host_shares HostShare "HOST_SHARES": u32 => abi::nat::HostShare;
                 /// The host's routes and the nodes' addresses, shared by all domains.
                 host_routes HostRoute "HOST_ROUTES": Prefix<abi::RouteKey> => abi::gateway::HostRoute;
+                /// The routes that the routing daemon has learned, shared by all domains.
+                learned_routes LearnedRoute "LEARNED_ROUTES": Prefix<abi::RouteKey> => abi::bgp::LearnedRoute;
             }
             // Read and written through a field of `Maps`.
             state {
@@ -97,6 +99,8 @@ macro_rules! map_table {
             pinned {
                 "PROGRAMS": u32 => u32, Persistent;
                 "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
+                "BGP_NODES": abi::Address => abi::bgp::BgpNode, Persistent;
+                "RETURN_NODES": abi::ConnectionKey => u32, Layout;
                 "SECRETS": u32 => abi::Factors, Layout;
                 "LIMITS": abi::LimitKey => abi::Bucket, Layout;
                 "AUDITS": abi::MemberKey => abi::Count, Layout;

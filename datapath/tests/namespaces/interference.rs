@@ -145,6 +145,7 @@ fn full_map_is_reported_and_the_rest_is_programmed() {
     for number in 1000..1000 + 80_000 {
         let segment = Segment {
             conntrack_zone: 0,
+            stretch: None,
             vni: vni(number),
             mtu: 1430,
             router: None,

@@ -79,6 +79,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
                 flood: false,
                 members: [].into(),
                 conntrack_zone: 0,
+                stretch: None,
                 services: Default::default(),
             },
         )]

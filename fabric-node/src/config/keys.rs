@@ -23,6 +23,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("wire", &["max"]),
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
     ("encryption", &["port", "userspace"]),
+    ("bgp", &["table"]),
     ("api", &["socket", "group", "https"]),
     ("datapath", &["bpffs", "connections"]),
     ("log", &["format", "level"]),

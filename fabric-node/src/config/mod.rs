@@ -61,6 +61,8 @@ pub struct Config {
     pub underlay: Underlay,
     /// WireGuard, for domains with `encryption`.
     pub encryption: Encryption,
+    /// Gateways with `bgp`.
+    pub bgp: Bgp,
     /// The REST API.
     pub api: Api,
     /// The eBPF datapath.
@@ -162,6 +164,23 @@ impl Default for Encryption {
         Self {
             port: WIREGUARD_PORT,
             userspace: None,
+        }
+    }
+}
+
+/// `[bgp]`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Bgp {
+    /// The kernel's routing table in which the routing daemon puts the routes to the outside.
+    #[serde(deserialize_with = "spelling::routing_table")]
+    pub table: u32,
+}
+
+impl Default for Bgp {
+    fn default() -> Self {
+        Self {
+            table: datapath::BGP_TABLE,
         }
     }
 }

@@ -52,6 +52,16 @@ pub(super) fn first_of_two_ports<'de, D: Deserializer<'de>>(deserializer: D) -> 
     }
 }
 
+pub(super) fn routing_table<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    const MAIN: u32 = 254;
+    const LOCAL: u32 = 255;
+    let value = toml::Value::deserialize(deserializer)?;
+    let is_main = value.as_str().is_some_and(|it| it.eq_ignore_ascii_case("main"));
+    let table = if is_main { Some(MAIN) } else { scalar(value).ok() };
+    let table = table.filter(|it| ![0, LOCAL].contains(it));
+    table.ok_or_else(|| Error::custom("table must be \"main\" or the number of a routing table, other than 0 and 255"))
+}
+
 /// A number or a boolean, also in quotes.
 pub(super) fn scalar<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     let value = match toml::Value::deserialize(deserializer)? {

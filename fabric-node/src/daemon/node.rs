@@ -208,7 +208,7 @@ impl Backend for Node {
     }
 
     async fn trace(&self, domain: &Label, query: TraceQuery) -> Result<Trace, ApiError> {
-        observe::trace::trace(&self.agent, domain, query).await
+        observe::trace::trace(&self.agent, &self.objects.context, domain, query).await
     }
 
     async fn flows(&self, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {

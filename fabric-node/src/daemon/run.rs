@@ -149,6 +149,7 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         connections: config.datapath.connections,
     };
     let mut datapath = Datapath::open(kernel.clone()).await.map_err(Failure::datapath)?;
+    datapath.set_bgp_table(config.bgp.table);
     let packages = Packages::in_data_directory(&config.node.data);
     let source = packages.clone();
     datapath.set_packages(Box::new(move |digest| source.get(digest)));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedUplink};
+use datapath::{GATEWAY_INTERVAL, GatewayMonitor, WantedBgp, WantedBgpNode, WantedUplink};
 use membership::id::NodeId;
 use membership::service::Liveness;
 use overlay::forwarding::Location;
@@ -25,22 +25,34 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     let reconcile = &local.context.reconcile;
     let (mut applied, mut wanted, mut programmed) = (reconcile.applied(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
+    let mut bgp = WantedBgp::default();
+    let count = |wanted: &BTreeMap<_, _>, bgp: &WantedBgp| wanted.len() + bgp.nodes.len() + bgp.prefixes.len();
     applied.mark_changed();
     loop {
-        let (before, mut changed) = (wanted.len(), applied.borrow_and_update().has_changed());
+        let (before, mut changed) = (count(&wanted, &bgp), applied.borrow_and_update().has_changed());
         if members.borrow_and_update().has_changed() || !dead.is_empty() {
             let all = local.membership.members().into_iter();
             dead = all.filter(|it| it.liveness == Liveness::Dead).map(|it| it.id).collect();
             changed = true;
         }
-        if changed || wanted.is_empty() {
+        if changed || before == 0 {
             let trusted = local.membership.may_act_on_liveness();
-            wanted = uplinks(local, |host| trusted && dead.contains(host));
+            // It is read first, so that the domains are at least as recent.
+            let is_complete = {
+                let state = applied.borrow();
+                state.started && state.unapplied.is_empty()
+            };
+            (wanted, bgp) = uplinks(local, |host| trusted && dead.contains(host));
+            bgp.is_complete = is_complete;
         }
-        match monitor.round(&wanted, is_drained(&local.membership)).await {
+        let drained = is_drained(&local.membership);
+        let statuses = monitor.round(&wanted, drained).await;
+        let bgp_changed = bgp_round(local, &mut monitor, &bgp, drained).await;
+        match statuses {
             Ok(statuses) => {
                 let uplinks: BTreeMap<_, _> = statuses.iter().map(|(id, it)| (*id, it.uplink)).collect();
-                if uplinks != programmed {
+                // It also makes cached flows choose their node again.
+                if uplinks != programmed || bgp_changed {
                     match reconcile
                         .with_datapath(|datapath| datapath.set_uplinks(&uplinks).map(|()| uplinks))
                         .await
@@ -59,8 +71,8 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
             }
             Err(error) => tracing::warn!(%error, "cannot probe gateways"),
         }
-        if !wanted.is_empty() {
-            sleep(if wanted.len() > before {
+        if count(&wanted, &bgp) > 0 {
+            sleep(if count(&wanted, &bgp) > before {
                 FIRST_INTERVAL
             } else {
                 GATEWAY_INTERVAL
@@ -72,7 +84,23 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     }
 }
 
-fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTreeMap<u64, WantedUplink> {
+/// Returns whether a node's state has changed.
+async fn bgp_round(local: &LocalEndpoints, monitor: &mut GatewayMonitor, wanted: &WantedBgp, drained: bool) -> bool {
+    let status = monitor.bgp_round(wanted, drained).await;
+    let Ok(status) = status.inspect_err(|error| tracing::warn!(%error, "cannot probe the gateway nodes that use BGP"))
+    else {
+        return false;
+    };
+    let known = &mut local.context.reconcile.directory.write().bgp;
+    let has_changed = known.nodes != status.nodes;
+    if has_changed || known.problem != status.problem {
+        tracing::info!(nodes = ?status.nodes, problem = status.problem, "gateway nodes changed");
+    }
+    *known = status;
+    has_changed
+}
+
+fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> (BTreeMap<u64, WantedUplink>, WantedBgp) {
     let edges: Vec<_> = local
         .context
         .reconcile
@@ -82,13 +110,32 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
         .values()
         .map(|it| (it.edge.clone(), it.encryption))
         .collect();
-    let mut uplinks = BTreeMap::new();
+    let (mut uplinks, mut bgp) = (BTreeMap::new(), WantedBgp::default());
     for (edge, encryption) in edges {
         for gateway in edge.gateways.values().filter(|it| !it.nodes.is_empty()) {
             let vtep = |node: &Option<Location>| match node {
                 Some(Location::Host(host)) => local.views.cluster().hosts.get(host).cloned(),
                 _ => None,
             };
+            if gateway.spec.bgp.is_some() {
+                let own = gateway
+                    .spec
+                    .external_prefixes()
+                    .filter(|_| gateway.position().is_some());
+                bgp.prefixes.extend(own.map(|(_, prefix)| prefix));
+                for node in &gateway.nodes {
+                    if let (Some(Location::Host(host)), Some(vtep)) = (node, vtep(node)) {
+                        let is_stopped = is_stopped(host);
+                        let node = bgp.nodes.entry(*host).or_insert(WantedBgpNode {
+                            vtep,
+                            encryption,
+                            is_stopped,
+                        });
+                        node.encryption = node.encryption.max(encryption);
+                    }
+                }
+                continue;
+            }
             let uplink = uplinks.entry(gateway.failover_group()).or_insert_with(|| WantedUplink {
                 nodes: gateway.nodes.iter().map(vtep).collect(),
                 stopped: (0..gateway.nodes.len())
@@ -104,7 +151,7 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> BTre
             uplink.addresses.extend(edge.announced(&gateway.spec));
         }
     }
-    uplinks
+    (uplinks, bgp)
 }
 
 /// Sets a node's drain flag. The node stores it, so it must be running.

@@ -5,6 +5,7 @@ mod blocks;
 pub(crate) mod failover;
 pub(crate) mod held;
 mod ports;
+pub(crate) mod routing;
 pub(crate) mod status;
 mod sweep;
 mod user;

@@ -1,4 +1,4 @@
-//! Adds the live status to gateways, floating IPs and load balancers.
+//! Adds the live status to gateways, floating IPs, load balancers, and networks that use EVPN.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
@@ -12,19 +12,24 @@ use overlay::forwarding::edge::NodeState;
 use overlay::object::Kind;
 use tokio::time::Instant;
 
+use super::routing;
 use crate::api::types::edge::{BackendStatus, Report};
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::context::Context;
 use crate::display::node_names;
 use crate::rpc::Client;
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the live status to `objects`, which must all be of this `kind` and grouped by domain. A host is not asked
 /// again within `max_age`.
 pub(crate) async fn complete(context: &Context, kind: Kind, objects: &mut [Object], max_age: Duration) {
     match kind {
-        Kind::Gateway => gateways(context, objects, max_age).await,
+        Kind::Gateway => {
+            gateways(context, objects, max_age).await;
+            routing::add_bgp_status(context, objects).await;
+        }
+        Kind::Network => routing::add_evpn_status(context, objects).await,
         Kind::FloatingIP | Kind::LoadBalancer => objects
             .chunk_by_mut(|a, b| a.domain == b.domain)
             .for_each(|it| _ = from_replica(context, kind, it)),
@@ -83,7 +88,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
     }
     for node in status.nodes.clone() {
         let name = &node.name;
-        match (node.state(), status.active.as_ref() == Some(name)) {
+        match (node.state(), status.is_active(name)) {
             (Some(NodeState::Drained), true) => add(
                 status,
                 ConditionReason::DrainedNodeActive,
@@ -194,6 +199,6 @@ fn balancer(status: &mut ObjectStatus, backends: &[Backend<'_>]) {
     }
 }
 
-fn add(status: &mut ObjectStatus, reason: ConditionReason, message: &str) {
+pub(super) fn add(status: &mut ObjectStatus, reason: ConditionReason, message: &str) {
     status.conditions.push(Condition::new(reason, message));
 }

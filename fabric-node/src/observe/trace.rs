@@ -18,17 +18,24 @@ use super::{blocking, bounded, encryption, live, tracer};
 use crate::api::types::Path as PathState;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Coverage, Trace, TracePath, TraceQuery, TraceStep};
+use crate::context::Context;
 use crate::display::node_names;
+use crate::gateway::routing;
 
 const PATHS_MAX: usize = 16;
 
-pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery) -> Result<Trace, ApiError> {
+pub(crate) async fn trace(
+    agent: &Arc<Agent>,
+    context: &Context,
+    domain: &Label,
+    query: TraceQuery,
+) -> Result<Trace, ApiError> {
     let timeout = Duration::from_secs(bounded(
         "the timeout in seconds",
         query.timeout_s.unwrap_or(10),
         1..=45,
     )?);
-    let mut tracer = tracer(&agent.node.views, domain).await?;
+    let mut tracer = add_evpn_routes(context, tracer(&agent.node.views, domain).await?).await?;
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
     let zone = zone(&tracer, &query, tuple)?;
     tracer.enter_zone(zone);
@@ -38,6 +45,7 @@ pub(crate) async fn trace(agent: &Arc<Agent>, domain: &Label, query: TraceQuery)
     encryption::select_paths(tracer.view.spec.encryption, &mut health);
     let names = agent.node.views.node_names();
     add_health(agent, &mut tracer, &possible, &health);
+    add_learned_routes(context, &mut tracer, tuple.destination.ip()).await;
     let mut paths = tracer.paths(tuple, None);
     let problems = chain_problems(agent, &tracer, &mut paths).await;
     let mut warnings = warnings(&mut paths, &health, query.live);
@@ -191,11 +199,11 @@ fn hosts(tracer: &Tracer, paths: &[Path]) -> BTreeSet<NodeId> {
 /// Sets the active gateway nodes and the backend health in the tracer.
 fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTreeMap<NodeId, HostHealth>) {
     let (names, domain) = (agent.node.views.node_names(), &tracer.view.domain);
-    let id = |name: &String| names.iter().find(|it| it.1.as_str() == name).map(|it| *it.0);
+    let id = |name: &str| names.iter().find(|it| it.1.as_str() == name).map(|it| *it.0);
     for report in health.values().flat_map(|it| &it.1).filter(|it| it.domain == *domain) {
         let active = tracer.active.entry(report.gateway.clone()).or_default();
         if report.announces || active.is_none() {
-            *active = report.active.as_ref().and_then(id);
+            *active = report.active.iter().flat_map(|it| it.split(',')).find_map(id);
         }
     }
     let peers = paths
@@ -211,6 +219,51 @@ fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTree
         .node
         .membership
         .read(|replica| Health::read(replica, domain, &tracer.domain.edge, down));
+}
+
+/// Compiles the domain again with the external machines, if a network uses EVPN.
+async fn add_evpn_routes(context: &Context, mut tracer: Tracer) -> Result<Tracer, ApiError> {
+    for segment in tracer.domain.networks.values().filter(|it| it.stretch.is_some()) {
+        let reports = routing::evpn_reports(context, &tracer.view.domain, segment.vni).await;
+        tracer.view.evpn.insert(segment.vni, routing::merge(reports));
+    }
+    match tracer.view.evpn.is_empty() {
+        true => Ok(tracer),
+        false => blocking(|| Tracer::new(tracer.view)).await,
+    }
+}
+
+/// Sets the routes to `destination` of the gateway nodes that use BGP, and prefers a node that has one.
+async fn add_learned_routes(context: &Context, tracer: &mut Tracer, destination: IpAddr) {
+    let gateways = tracer.view.edge.gateways.iter().filter(|(_, it)| it.spec.bgp.is_some());
+    let nodes = gateways.clone().flat_map(|(_, it)| it.nodes.iter().flatten().copied());
+    let reports = routing::bgp_reports(context, nodes.collect(), Some(destination)).await;
+    let has_router = |node: &NodeId| {
+        reports
+            .get(node)
+            .is_some_and(|it| it.has_router[usize::from(destination.is_ipv4())])
+    };
+    for ((_, name), gateway) in gateways {
+        if let Some(Some(active)) = tracer
+            .active
+            .get_mut(name)
+            .filter(|it| !it.as_ref().is_some_and(has_router))
+        {
+            *active = gateway
+                .nodes
+                .iter()
+                .flatten()
+                .copied()
+                .find(has_router)
+                .unwrap_or(*active);
+        }
+    }
+    for (node, report) in reports {
+        let routes = report.learned.into_iter().take(1).filter(|(_, hops)| !hops.is_empty());
+        tracer
+            .learned
+            .insert(node, routes.map(|(prefix, hops)| (prefix, hops.join(", "))).collect());
+    }
 }
 
 /// Collects the problems that hosts report for the chain steps on these paths, and adds a caveat to each affected

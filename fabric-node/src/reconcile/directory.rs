@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use std::sync::RwLockWriteGuard;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use datapath::PortId;
-use datapath::UplinkStatus;
+use datapath::{BgpStatus, PortId, UplinkStatus};
 use overlay::fact::Binding;
 use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
@@ -30,6 +29,8 @@ pub(crate) struct Content {
     pub(crate) domains: BTreeMap<DomainName, Domain>,
     /// The state of gateway nodes, by uplink.
     pub(crate) uplinks: BTreeMap<u64, UplinkStatus>,
+    /// The state of the gateway nodes that use BGP.
+    pub(crate) bgp: BgpStatus,
     /// The local IDs of domains and their rules.
     pub(crate) ids: BTreeMap<DomainName, LocalIds>,
     /// SNAT ports by endpoint number.

@@ -1,19 +1,24 @@
 //! Builds this host's gateway status reports and stores its drain flag.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use membership::id::Scope;
+use datapath::BgpStatus;
+use membership::id::{Label, Scope};
 use membership::service::{FactWrite, Membership};
 use overlay::fact::Content as _;
-use overlay::forwarding::edge::NodeState;
+use overlay::forwarding::edge::{Gateway, NodeState};
 use overlay::view::edge::Drained;
 
 use super::directory::Directory;
-use crate::api::types::edge::{GatewayNode, Report};
+use crate::api::types::edge::{EndpointPorts, GatewayNode, Report};
 use crate::api::types::error::ApiError;
+use crate::api::types::routing::BgpReport;
 
 /// Long enough for all hosts to probe this node, and for its successor to announce the addresses.
 const HANDOVER: Duration = Duration::from_millis(600);
+const LISTED_ROUTES_MAX: usize = 32;
 
 pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
     let content = directory.read();
@@ -23,6 +28,16 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
         .flat_map(|(domain, it)| it.edge.gateways.iter().map(move |it| (domain, it)));
     let reports = gateways.map(|(domain, (name, gateway))| {
         let status = content.uplinks.get(&gateway.failover_group());
+        let local = content
+            .workloads
+            .values()
+            .filter(|it| it.domain == *domain && gateway.networks.contains(&it.port.network));
+        let ports = local
+            .filter_map(|it| content.ports.get(&it.id.endpoint).cloned())
+            .collect();
+        if gateway.spec.bgp.is_some() {
+            return bgp_report(domain, name, gateway, &content.bgp, ports);
+        }
         let nodes = gateway.spec.nodes.iter().zip(status.iter().flat_map(|it| &it.nodes));
         let nodes: Vec<_> = nodes
             .map(|(name, state)| GatewayNode {
@@ -33,10 +48,6 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
         let active = status
             .and_then(|it| nodes.get(it.uplink.active as usize))
             .filter(|it| it.state().is_some_and(NodeState::forwards));
-        let local = content
-            .workloads
-            .values()
-            .filter(|it| it.domain == *domain && gateway.networks.contains(&it.port.network));
         Report {
             domain: domain.clone(),
             gateway: name.clone(),
@@ -53,13 +64,68 @@ pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
                     .is_err()
                     .then(|| format!("interface {name} does not exist"))
             }),
-            ports: local
-                .filter_map(|it| content.ports.get(&it.id.endpoint).cloned())
-                .collect(),
+            ports,
             nodes,
         }
     });
     reports.collect()
+}
+
+/// A node's state is that of its best address family. All nodes in the best state are active.
+fn bgp_report(domain: &Label, name: &Label, gateway: &Gateway, bgp: &BgpStatus, ports: Vec<EndpointPorts>) -> Report {
+    let rank = |state: &NodeState| (!state.forwards(), *state != NodeState::Ready);
+    let families = BTreeSet::from_iter(
+        gateway
+            .spec
+            .external_prefixes()
+            .map(|(_, it)| usize::from(it.addr().is_ipv4())),
+    );
+    let states = Vec::from_iter(gateway.nodes.iter().map(|node| {
+        let states = node.and_then(|it| bgp.nodes.get(&it));
+        let best = states.and_then(|states| families.iter().map(|it| states[*it]).min_by_key(rank));
+        best.unwrap_or(NodeState::Unreachable)
+    }));
+    let is_active = |state: &NodeState| state.forwards() && states.iter().all(|it| rank(state) <= rank(it));
+    let nodes = gateway.spec.nodes.iter().zip(&states);
+    let active = Vec::from_iter(
+        nodes
+            .clone()
+            .filter(|(_, it)| is_active(it))
+            .map(|(name, _)| name.as_str()),
+    );
+    Report {
+        domain: domain.clone(),
+        gateway: name.clone(),
+        announces: gateway.position().is_some_and(|it| is_active(&states[it])),
+        active: (!active.is_empty()).then(|| active.join(",")),
+        nodes: nodes
+            .map(|(name, state)| GatewayNode {
+                name: name.to_string(),
+                state: state.name().to_owned(),
+            })
+            .collect(),
+        problem: gateway.position().and_then(|_| bgp.problem.clone()),
+        ports,
+    }
+}
+
+/// Lists the shortest learned routes, or the longest that contain `destination`.
+pub(crate) fn routing_report(directory: &Directory, destination: Option<IpAddr>) -> BgpReport {
+    let bgp = &directory.read().bgp;
+    let routes = bgp.learned.routes.iter();
+    let mut listed = Vec::from_iter(routes.filter(|(prefix, _)| destination.is_none_or(|it| prefix.contains(&it))));
+    listed.sort_by_key(|(prefix, _)| prefix.prefix_len());
+    if destination.is_some() {
+        listed.reverse();
+    }
+    let listed = listed.into_iter().take(LISTED_ROUTES_MAX);
+    BgpReport {
+        announced: bgp.announced.clone(),
+        table: bgp.learned.table,
+        has_router: bgp.learned.has_router,
+        learned: listed.map(|(prefix, hops)| (*prefix, hops.clone())).collect(),
+        learned_count: bgp.learned.routes.len(),
+    }
 }
 
 pub(crate) fn is_drained(membership: &Membership) -> bool {

@@ -14,8 +14,9 @@ use overlay::compile::dependencies::{ClusterChange, Dependencies};
 use overlay::fact::FactKind;
 use overlay::follow::{Holdings, IncrementalState, Part};
 use overlay::forwarding::{Change, Forwarding};
-use overlay::name::DomainName;
+use overlay::name::{DomainName, Vni};
 use overlay::view::View;
+use overlay::view::evpn::EvpnRoutes;
 
 use super::caches::ClaimRules;
 use super::views::ViewReader;
@@ -101,6 +102,7 @@ impl IncrementalCompiler {
         view_reader: &ViewReader,
         domain: &DomainName,
         here: NodeId,
+        evpn: impl FnOnce() -> BTreeMap<Vni, EvpnRoutes>,
         work: &WorkMetrics,
     ) -> Desired {
         let mut look = view_reader.snapshot(domain, self.0.get(domain));
@@ -132,7 +134,8 @@ impl IncrementalCompiler {
         } = look;
         let order = match what {
             CompileScope::Full(whole) => {
-                let (view, holdings) = *whole;
+                let (mut view, holdings) = *whole;
+                view.evpn = evpn();
                 let (followed, forwarding) = work.time_compile(|| IncrementalState::start(&view, here, holdings));
                 let entry = CompiledDomain {
                     inputs: ground.clone(),

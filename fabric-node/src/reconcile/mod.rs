@@ -61,6 +61,8 @@ const WAITING_PORT_RETRY: Duration = Duration::from_secs(2);
 const QUERY_QUEUE_LEN: usize = 64;
 /// Limit on concurrent binding checks, which run in tasks of their own.
 const CONCURRENT_CHECKS_MAX: usize = 8;
+/// Minimum time between two compilations for changed EVPN routes.
+const EVPN_INTERVAL: Duration = Duration::from_millis(200);
 const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a domain was not applied.
@@ -117,6 +119,8 @@ pub(crate) struct Reconciler {
     encryptor: Encryptor,
     /// Hosts whose path is down.
     unreachable: health::Unreachable,
+    /// When the last change of EVPN routes was, or will be, compiled.
+    evpn_due: Instant,
 }
 
 impl Reconciler {
@@ -164,6 +168,7 @@ impl Reconciler {
                 encryptor,
                 quarantine,
                 unreachable: health::Unreachable::default(),
+                evpn_due: Instant::now(),
             },
             handle,
         )
@@ -180,6 +185,7 @@ impl Reconciler {
         let mut probes = tokio::time::interval(APPLIANCE_PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            self.mark_evpn_changes();
             let next = self.queue.next_due();
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -223,6 +229,20 @@ impl Reconciler {
             }
             self.change_count = replica.change_count();
         });
+    }
+
+    /// Queues the domains whose learned routes have changed. They are compiled in full, so the rate is limited.
+    fn mark_evpn_changes(&mut self) {
+        let now = Instant::now();
+        for domain in self.datapath.take_evpn_changes() {
+            if self.evpn_due + EVPN_INTERVAL < now {
+                self.evpn_due = now;
+            } else if self.evpn_due < now {
+                self.evpn_due += EVPN_INTERVAL;
+            }
+            self.compiler.reset(&domain);
+            self.queue.mark(Job::Domain(domain), self.evpn_due);
+        }
     }
 
     /// Queues all domains that have, or may have, state in the datapath.
@@ -410,7 +430,8 @@ impl Reconciler {
         under_way: &mut Attempt,
     ) -> Result<(Desired, ApplyResult), String> {
         let here = self.membership.id();
-        let found = under_way.catch_panic(|| self.compiler.compile(&self.views, domain, here, &self.metrics));
+        let evpn = || self.datapath.evpn_routes(domain);
+        let found = under_way.catch_panic(|| self.compiler.compile(&self.views, domain, here, evpn, &self.metrics));
         let mut wanted = found.map_err(|panicked| {
             self.compiler.reset(domain);
             panicked.to_string()

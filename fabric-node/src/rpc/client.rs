@@ -1,9 +1,10 @@
 //! One typed method for each call.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use datapath::StepReport;
+use datapath::{EvpnStatus, StepReport};
 use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
@@ -11,6 +12,7 @@ use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::function::Digest;
+use overlay::name::Vni;
 use overlay::view::edge::PortBlock;
 use tokio::time::Instant;
 
@@ -18,6 +20,7 @@ use super::pages::Exports;
 use super::server;
 use super::wire::{self, Request, Response, WireError};
 use crate::api::types::edge::Report;
+use crate::api::types::routing::BgpReport;
 use crate::context::Context;
 
 /// The part of the timeout that is reserved for the round trip.
@@ -127,6 +130,14 @@ impl<'a> Client<'a> {
 
     pub(crate) async fn gateways(self) -> Result<Vec<Report>, RpcError> {
         call!(self, Request::Gateways => Gateways)
+    }
+
+    pub(crate) async fn bgp(self, destination: Option<IpAddr>) -> Result<BgpReport, RpcError> {
+        call!(self, Request::Bgp(destination) => Bgp)
+    }
+
+    pub(crate) async fn evpn(self, vni: Vni) -> Result<Option<EvpnStatus>, RpcError> {
+        call!(self, Request::Evpn(vni) => Evpn)
     }
 
     /// Sets the host's drain flag, and returns its gateways after the handover.

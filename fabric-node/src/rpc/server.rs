@@ -94,6 +94,8 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         }
         Request::Observe(_) => return Err(ApiError::internal("the observer handles this call")),
         Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
+        Request::Bgp(destination) => Response::Bgp(gateways::routing_report(&reconcile.directory, destination)),
+        Request::Evpn(vni) => Response::Evpn(reconcile.with_datapath(move |it| Ok(it.evpn_status(vni))).await?),
         Request::Drain(drained) => {
             gateways::set_drained(&context.membership, drained).await?;
             Response::Gateways(gateways::reports(&reconcile.directory))

@@ -1,7 +1,9 @@
 //! The encoding of calls between daemons: a version byte, then postcard.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
-use datapath::StepReport;
+use datapath::{EvpnStatus, StepReport};
 use ipnet::IpNet;
 use membership::id::Label;
 use membership::service::Mark;
@@ -9,11 +11,13 @@ use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::function::Digest;
+use overlay::name::Vni;
 use overlay::view::edge::PortBlock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::edge::Report;
+use crate::api::types::routing::BgpReport;
 
 /// Version of the RPC encoding.
 const VERSION: u8 = 1;
@@ -63,6 +67,9 @@ pub(super) enum Request {
     Observe(Bytes),
     /// The newest closed SNAT connections in these blocks. Releases up to 0.2 refuse it.
     Closed(Vec<PortBlock>),
+    /// The announced and learned routes, optionally only those to one address. This and the following need cluster version 7.
+    Bgp(Option<IpAddr>),
+    Evpn(Vni),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +86,8 @@ pub(super) enum Response {
     Steps(Vec<StepReport>),
     StepFlows(Vec<TrackedStep>),
     Closed(Vec<ClosedConnection>),
+    Bgp(BgpReport),
+    Evpn(Option<EvpnStatus>),
 }
 
 /// Why a message could not be decoded.

@@ -390,16 +390,21 @@ impl<'a> Rules<'a> {
 
 fn gateway_fields(spec: &GatewaySpec) -> Checked {
     let (through_nodes, routed) = (spec.mode != GatewayMode::Host, spec.mode == GatewayMode::Routed);
+    let on_segment = through_nodes && spec.bgp.is_none();
+    for (path, set) in [
+        ("spec.interface", spec.interface.is_some()),
+        ("spec.nextHops", !spec.next_hops.is_empty()),
+        ("spec.virtualAddresses", !spec.virtual_addresses.is_empty()),
+    ] {
+        let is_replaced = through_nodes && !on_segment;
+        require(!(set && is_replaced), path, Fault::Field("`bgp` replaces it"))?;
+    }
     // Each field with whether it is set, allowed and required.
     for (path, set, allowed, required) in [
+        ("spec.bgp", spec.bgp.is_some(), through_nodes, false),
         ("spec.nodes", !spec.nodes.is_empty(), through_nodes, through_nodes),
-        ("spec.interface", spec.interface.is_some(), true, through_nodes),
-        (
-            "spec.nextHops",
-            !spec.next_hops.is_empty(),
-            through_nodes,
-            through_nodes,
-        ),
+        ("spec.interface", spec.interface.is_some(), true, on_segment),
+        ("spec.nextHops", !spec.next_hops.is_empty(), through_nodes, on_segment),
         (
             "spec.snatAddresses",
             !spec.snat_addresses.is_empty(),

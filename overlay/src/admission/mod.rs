@@ -12,6 +12,7 @@ pub(crate) mod contents;
 pub mod delete;
 mod edge;
 mod edge_fault;
+mod evpn;
 mod externals;
 mod fill;
 mod floating;

@@ -72,6 +72,7 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 "spec.dns.forwarders",
                 json!(it.dns.as_ref().filter(|it| it.enabled).map(|it| &it.forwarders)),
             ),
+            ("spec.evpn", json!(it.evpn)),
             ("spec.multicastRate", json!(it.multicast_rate)),
             (
                 "spec.metadata.proxy",

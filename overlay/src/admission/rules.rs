@@ -93,11 +93,11 @@ pub(super) fn check(
             Spec::Domain(given) if given.encapsulation == Encapsulation::Geneve && !given.encryption.is_none() => {
                 check.refuse(index, "spec.encryption", Rule::EncryptedGeneve);
             }
+            Spec::Domain(given) => check.stretched_domain(index, given),
             Spec::Network(given) => check.network(index, &object.name, given),
             Spec::Endpoint(given) => check.endpoint(index, &object.name, given),
             Spec::Router(given) => check.router(index, &object.name, given),
-            Spec::Domain(_)
-            | Spec::SecurityPolicy(_)
+            Spec::SecurityPolicy(_)
             | Spec::Gateway(_)
             | Spec::FloatingIP(_)
             | Spec::LoadBalancer(_)
@@ -126,6 +126,7 @@ impl Check<'_> {
         self.dhcp_routes(index, given);
         self.metadata_address(index, given);
         self.vni(index, name, given);
+        self.evpn(index, given);
         self.router_addresses(index, name, given);
         self.allocation_ranges(index, given);
         self.check_removed_subnets(index, name, given);

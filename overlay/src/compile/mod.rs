@@ -9,6 +9,7 @@ mod chains;
 pub mod dependencies;
 mod edge;
 mod endpoints;
+pub(crate) mod evpn;
 pub mod incremental;
 mod overlaps;
 pub(crate) mod policies;
@@ -91,7 +92,7 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
     services::add_addresses(&view.domain, &edge, &mut networks, &mut routers);
     let stations = fdb_entries(view, &admitted, &networks, &policies.selectors, here, &mut report);
     fill_members(&mut networks, &stations);
-    Forwarding {
+    let mut forwarding = Forwarding {
         domain: view.domain.clone(),
         default_policy: policies.default,
         connection_quota: view.spec.quota.connections,
@@ -108,7 +109,9 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
         ports,
         stations,
         conditions: report.finish(),
-    }
+    };
+    evpn::add(view, &admitted, &policies.selectors, &mut forwarding);
+    forwarding
 }
 
 /// The domain's usable networks with their VNI and MTU, which are the same on every host. `members` is left empty.
@@ -256,7 +259,7 @@ fn reachable(view: &View, endpoint: &EndpointName, host: NodeId, here: NodeId, r
 fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), FdbEntry>, edge: &Edge) -> BTreeMap<NodeId, Vtep> {
     let there = stations.values().filter_map(|station| match station.place {
         Location::Host(host) => Some((host, view.hosts.get(&host)?.clone())),
-        Location::Here => None,
+        Location::Here | Location::External(_) => None,
     });
     there
         .chain(

@@ -64,6 +64,7 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
                     flood: network.spec.unknown_unicast == UnknownUnicast::Flood,
                     members: BTreeSet::new(),
                     conntrack_zone: 0,
+                    stretch: None,
                     services: Arc::new(Services {
                         unrouted_subnets: network.spec.unrouted_subnets.to_vec(),
                         metadata: network.spec.metadata.as_deref().filter(|it| it.enabled).cloned(),

@@ -46,6 +46,9 @@ reasons! {
     VniConflict: OtherDomain(OLDER_OBJECT),
     SubnetOverlap: OwnDomain,
     MtuTooLarge: OwnDomain,
+    EvpnNotReady: OwnDomain,
+    ExternalClaim: OwnDomain,
+    ExternalIgnored: OwnDomain,
     // Endpoints
     NotAttached: OwnDomain,
     PortWaiting: OtherDomain("its interface or namespace is missing, not ready or in use; ask an admin"),
@@ -83,6 +86,7 @@ reasons! {
     NoRouter: OwnDomain,
     UnknownNode: OwnDomain,
     NodeNotReady: OwnDomain,
+    NoRoutes: OwnDomain,
     NoActiveNode: OwnDomain,
     NodeDrained: OwnDomain,
     DrainedNodeActive: OwnDomain,

@@ -175,7 +175,7 @@ impl Edge {
             })
     }
 
-    /// The addresses that a gateway's active node announces.
+    /// The addresses that a gateway answers for.
     #[must_use]
     pub fn announced(&self, gateway: &GatewaySpec) -> BTreeSet<IpAddr> {
         let floating = self

@@ -10,7 +10,7 @@ mod workload;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, Tra
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation, Encryption};
+use crate::object::kinds::evpn::Evpn;
 pub use crate::object::kinds::policy::Action;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, RouterName, Vni};
 use crate::view::fact::{Binding, Vtep};
@@ -126,6 +127,18 @@ pub struct Segment {
     pub conntrack_zone: u32,
     /// DHCP, DNS, metadata and rate limits.
     pub services: Arc<Services>,
+    /// Set if the segment uses EVPN.
+    pub stretch: Option<Arc<Stretch>>,
+}
+
+/// A segment's part behind external VTEPs. Its machines are FDB entries at [`Location::External`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stretch {
+    pub spec: Evpn,
+    /// The external VTEPs to which BUM frames are replicated.
+    pub flood: BTreeSet<Ipv4Addr>,
+    /// The same, and those that have FDB entries.
+    pub vteps: BTreeSet<Ipv4Addr>,
 }
 
 /// A distributed router. It has the same MAC and IP addresses on every host (anycast), so each packet is routed on its
@@ -281,6 +294,8 @@ pub enum Location {
     Here,
     /// On a remote host, reached through a tunnel.
     Host(NodeId),
+    /// Behind this external VTEP.
+    External(Ipv4Addr),
 }
 
 /// Why an object is not fully applied.

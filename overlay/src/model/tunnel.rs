@@ -325,7 +325,7 @@ impl Arrival<'_> {
 
     fn sent_by(&self, place: Location) -> bool {
         match place {
-            Location::Here => false,
+            Location::Here | Location::External(_) => false,
             Location::Host(node) => self.host.hosts_at(self.tunnelled.source).any(|at| at == node),
         }
     }

@@ -133,6 +133,7 @@ mod tests {
             allocation_ranges: Default::default(),
             allocate_addresses: true,
             unrouted_subnets: Default::default(),
+            evpn: None,
             metadata: None,
             owner: None,
         });

@@ -26,6 +26,7 @@ use serde::{Serialize, Serializer};
 pub use self::kinds::chain::{self, ChainSpec};
 pub use self::kinds::domain::DomainSpec;
 pub use self::kinds::endpoint::EndpointSpec;
+pub use self::kinds::evpn;
 pub use self::kinds::floating_ip::FloatingIPSpec;
 pub use self::kinds::function::FunctionSpec;
 pub use self::kinds::gateway::{self, GatewaySpec};

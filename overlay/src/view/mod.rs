@@ -7,6 +7,7 @@
 pub(crate) mod claims;
 pub mod cluster;
 pub mod edge;
+pub mod evpn;
 pub mod fact;
 mod fact_kind;
 pub mod keys;
@@ -27,6 +28,7 @@ use membership::replica::Replica;
 
 use self::cluster::Cluster;
 use self::edge::{EdgeView, GatewayView};
+use self::evpn::EvpnRoutes;
 use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
 use self::workload::Learned;
 pub use crate::compat::view::*;
@@ -61,6 +63,8 @@ pub struct View {
     pub edge: EdgeView,
     pub functions: BTreeMap<Label, FunctionSpec>,
     pub chains: BTreeMap<Label, ChainSpec>,
+    /// What this host has learned by EVPN. It is not in the replica, so the caller adds it.
+    pub evpn: BTreeMap<Vni, EvpnRoutes>,
 }
 
 /// A network in a view.
@@ -200,6 +204,7 @@ impl View {
             unreadable: BTreeMap::new(),
             functions: BTreeMap::new(),
             chains: BTreeMap::new(),
+            evpn: BTreeMap::new(),
             edge: EdgeView {
                 node_addresses: cluster.addresses.clone(),
                 ..EdgeView::default()

@@ -132,6 +132,7 @@ fn forwarding(here: &str) -> Forwarding {
         flood: false,
         members: BTreeSet::new(),
         conntrack_zone: 0,
+        stretch: None,
         services: Default::default(),
     };
     let mut forwarding = Forwarding {

@@ -138,6 +138,10 @@ pub const NEIGHBOUR_SHARED: u16 = 2;
 pub const NEIGHBOUR_LEARNED: u16 = 4;
 /// With `NEIGHBOUR_ROUTER`: the address is a load balancer's.
 pub const NEIGHBOUR_SERVICE: u16 = 8;
+/// Any machine behind an external VTEP may use the address. In `PREFIXES`, the MAC address is zero.
+pub const NEIGHBOUR_EXTERNAL: u16 = 16;
+/// `PrefixKey::family` of the IPv4 prefixes of a segment's trusted external VTEPs.
+pub const FAMILY_VTEP: [u8; 4] = [0, 0, 0, 1];
 /// From this bit up, `Neighbour::flags` holds the number of host bits in the shared prefix.
 pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
 /// The port waits for a migrating guest.
@@ -156,6 +160,8 @@ pub const STATION_SHARES: u32 = 16;
 pub const STATION_SECONDARY: u32 = 32;
 /// `Station::flags`: the workload may send DHCP replies and router advertisements.
 pub const STATION_SERVER: u32 = 256;
+/// `Station::flags`: it is a machine behind an external VTEP.
+pub const STATION_EXTERNAL: u32 = 512;
 /// The daemon answers DHCP and router solicitations.
 pub const SEGMENT_DHCP: u32 = 4;
 /// The daemon answers DNS at the router's addresses.

@@ -174,3 +174,6 @@ pub struct Inner {
     /// The decision came from `FLOWS`.
     pub fast: bool,
 }
+
+/// `Arrival::host` of a frame from a trusted external VTEP, until its source is checked. No FDB entry has this peer number.
+pub const EXTERNAL_VTEP: u32 = u32::MAX - 2;

@@ -7,6 +7,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
 use datapath_common::abi::Context;
+use datapath_common::bgp::{BgpNode, LearnedRoute};
 use datapath_common::gateway::{External, Gateway, HostRoute, OnLink, ReadinessKey, Uplink};
 use datapath_common::nat::{
     BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
@@ -103,6 +104,12 @@ pub static EXTERNALS: LpmTrie<RouteKey, External> = LpmTrie::with_max_entries(13
 /// The host's routes, and the nodes' addresses.
 #[map]
 pub static HOST_ROUTES: LpmTrie<RouteKey, HostRoute> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// On gateway nodes that use BGP: the routes to the outside.
+#[map]
+pub static LEARNED_ROUTES: LpmTrie<RouteKey, LearnedRoute> = LpmTrie::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// The state of the gateway nodes that use BGP.
+#[map]
+pub static BGP_NODES: HashMap<Address, BgpNode> = HashMap::with_max_entries(4096, BPF_F_NO_PREALLOC);
 /// Inner address → floating IP.
 #[map]
 pub static FLOATING: Resizable<HashMap<NatKey, Address>> =
@@ -232,6 +239,9 @@ pub static TIME_WAIT: Resizable<LruHashMap<TimeWaitKey, TcpMark>> = Resizable(Lr
 #[map]
 pub static STATION_CHOICES: Resizable<LruHashMap<ConnectionKey, StationChoice>> =
     Resizable(LruHashMap::with_max_entries(65_536, 0));
+/// Connections from outside → the peer number of the gateway node through which they arrive. Only with BGP.
+#[map]
+pub static RETURN_NODES: Resizable<LruHashMap<ConnectionKey, u32>> = Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Neighbours on external segments. The key has an interface in place of a VNI.
 #[map]
 pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entries(4096, 0);

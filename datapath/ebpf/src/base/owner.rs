@@ -2,12 +2,12 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::{
-    Address, HERE, Hop, NEIGHBOUR_LEARNED, NEIGHBOUR_SCOPE_SHIFT, Neighbour, NeighbourKey, PrefixKey, ROUTER, Reason,
-    Station, StationKey, sharer_family,
+    Address, FAMILY_VTEP, HERE, Hop, NEIGHBOUR_EXTERNAL, NEIGHBOUR_LEARNED, NEIGHBOUR_SCOPE_SHIFT, Neighbour,
+    NeighbourKey, PrefixKey, ROUTER, Reason, STATION_EXTERNAL, Station, StationKey, sharer_family,
 };
 
 use super::headers::MacWords;
-use super::maps::PREFIXES;
+use super::maps::{PREFIXES, STATIONS};
 use super::walk::Walk;
 use super::{address, entry, words};
 
@@ -108,8 +108,39 @@ pub fn next_hop(hop: &Hop) -> Option<&'static Neighbour> {
 #[inline(always)]
 fn may_send(vni: u32, address: &Address, v4: bool, mac: MacWords, holder: &Neighbour) -> bool {
     same(mac_words(&holder.mac), mac)
+        || is_external(holder) && is_external_station(vni, mac)
         || sharer(vni, address, sharer_family(mac_bytes(mac), v4), holder.flags)
             .is_some_and(|sharer| same(mac_words(&sharer.mac), mac))
+}
+
+/// Whether an address belongs to the machines behind external VTEPs.
+#[inline(always)]
+pub fn is_external(holder: &Neighbour) -> bool {
+    holder.flags & NEIGHBOUR_EXTERNAL != 0
+}
+
+#[inline(never)]
+fn is_external_station(vni: u32, mac: MacWords) -> bool {
+    let key = StationKey {
+        vni,
+        mac: mac_bytes(mac),
+        zero: [0; 2],
+    };
+    // SAFETY: one word of the kernel's entry.
+    STATIONS
+        .get_ptr(key)
+        .is_some_and(|it| unsafe { (*it).flags } & STATION_EXTERNAL != 0)
+}
+
+/// Whether a segment's manifest trusts the external VTEP with this address.
+#[inline(never)]
+pub fn trusts_vtep(vni: u32, address: &Address) -> bool {
+    let data = PrefixKey {
+        vni: vni.to_be_bytes(),
+        family: FAMILY_VTEP,
+        address: address::address(address::aligned(address)),
+    };
+    PREFIXES.get(Key::new(WHOLE, data)).is_some()
 }
 
 /// The permission under a `sharer_family` to send from an address whose holder has these flags.
@@ -171,7 +202,7 @@ pub fn meant(walk: &mut Walk, vni: u32, mac: MacWords) -> Result<(), Reason> {
             // Who comes to have the address may do so without a change of what the decision depends on, unless it is
             // taken from this station's prefixes.
             let owner = prefix(vni, &walk.key.destination, walk.ip.v4());
-            walk.cache &= owner.is_some_and(|owner| same(mac_words(&owner.mac), mac));
+            walk.cache &= owner.is_some_and(|owner| same(mac_words(&owner.mac), mac) || is_external(owner));
             Ok(())
         }
     }

@@ -7,7 +7,7 @@ use datapath_common::{FLOW_TUNNEL, HERE, Reason, SLOT_TRANSLATE};
 
 use crate::base::fields::{Inner, Owner};
 use crate::base::headers::{Arp, ETHERNET, Ethernet, ether};
-use crate::base::maps::SETTINGS;
+use crate::base::maps::{PORTS, SETTINGS};
 use crate::base::owner::mac_words;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
@@ -73,7 +73,8 @@ fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
 
 #[inline(always)]
 fn slow(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
-    let walk = Walk::start()?;
+    // The interface may have just become a workload's.
+    let walk = Walk::start().filter(|_| PORTS.get_ptr(packet.ifindex()).is_none())?;
     let frame = *packet.at::<Ethernet>(0).ok()?;
     (walk.flow.frame, walk.key.ingress) = (frame.addresses(), TRANSIT_IN | FLOW_TUNNEL);
     if frame.ether_type == ether::ARP {

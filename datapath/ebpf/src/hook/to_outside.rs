@@ -1,4 +1,4 @@
-//! Egress of an external interface. It lets the host reach the external addresses that it announces itself, and shows the host's
+//! Egress of an external interface, or of a device that holds routes for BGP. It lets the host reach the external addresses that it announces itself, and shows the host's
 //! own connections to mode `host`.
 //!
 //! A program that sends a copy into a tunnel runs this one nested, also for the ARP and ND that the tunnel needs. Those packets
@@ -6,19 +6,21 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
+use datapath_common::bgp::EXPORT_MAC;
+use datapath_common::entropy::Entropy;
 use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::{Reason, SLOT_HOST_NAT};
 
 use crate::base::fields::Owner;
 use crate::base::headers::{Arp, ETHERNET, Ethernet, Icmp, Ipv4, Ipv6, Udp, ether, protocol};
 use crate::base::maps::{HOST_SHARES, SETTINGS};
-use crate::base::owner::same;
+use crate::base::owner::{group, mac_words, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
 use crate::base::walk::Walk;
 use crate::base::{address, tail_call};
 use crate::local::arp;
-use crate::nat::transit;
+use crate::nat::{bgp, transit};
 use crate::output::drop::action;
 use crate::output::kernel;
 use crate::parse::icmp::{ECHO_REQUEST, ECHO_REQUEST6, NEIGHBOUR_SOLICITATION};
@@ -37,6 +39,9 @@ pub fn to_outside(ctx: TcContext) -> i32 {
 fn inspect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     packet.linear(ETHERNET).ok().filter(|()| !packet.in_vlan())?;
     let frame = *packet.at::<Ethernet>(0).ok()?;
+    if same(frame.source, mac_words(&EXPORT_MAC)) {
+        return (!group(frame.destination)).then(|| to_router(packet, frame.ether_type).map(|()| Verdict::Redirect));
+    }
     if same(frame.destination, frame.source) {
         packet.set_mark(0);
         return Some(kernel::receive(packet.ifindex()));
@@ -65,6 +70,23 @@ fn inspect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         track(packet, frame.ether_type);
     }
     None
+}
+
+/// Sends the host's own packet by a learned route. Packets for the announced prefixes return from the router.
+#[inline(never)]
+fn to_router(packet: &mut Packet, ether_type: u16) -> Result<(), Reason> {
+    let v4 = ether_type == ether::IPV4;
+    let destination = if v4 {
+        packet.linear(ETHERNET + size_of::<Ipv4>())?;
+        address::mapped(packet.at::<Ipv4>(ETHERNET)?.destination)
+    } else {
+        packet.linear(ETHERNET + size_of::<Ipv6>())?;
+        address::address(packet.at::<Ipv6>(ETHERNET)?.destination)
+    };
+    if bgp::announces(&destination, v4) && transit::external(&destination, v4).is_none() {
+        return Err(Reason::NoTranslation);
+    }
+    bgp::send(&destination, v4, Entropy::new())
 }
 
 /// The protocol and offset of what follows the IP header, except in later fragments.

@@ -53,7 +53,7 @@ pub fn check(packet: &mut Packet, start: usize, vni: u32, frame: &Ethernet) -> R
         return Err(Reason::WrongVtep);
     }
     let told = arp.operation == REPLY || sender == target;
-    let exact = neighbour(vni, &address::mapped(sender)).is_some();
+    let exact = neighbour(vni, &address::mapped(sender)).is_some_and(|it| !owner::is_external(it));
     if told && exact { Err(Reason::Gratuitous) } else { Ok(()) }
 }
 

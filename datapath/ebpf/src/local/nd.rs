@@ -74,7 +74,7 @@ pub fn check(packet: &mut Packet, walk: &Walk, start: usize, mac: MacWords, kind
         return Err(Reason::NeighbourSpoof);
     }
     // It is answered for where it is asked.
-    if kind == NEIGHBOUR_ADVERTISEMENT && neighbour(walk.flow.vni, &target).is_some() {
+    if kind == NEIGHBOUR_ADVERTISEMENT && neighbour(walk.flow.vni, &target).is_some_and(|it| !owner::is_external(it)) {
         return Err(Reason::Gratuitous);
     }
     Ok(())

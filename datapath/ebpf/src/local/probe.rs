@@ -2,6 +2,7 @@
 //! of the cluster get here, an answer is never answered, and what is answered has a limit per host.
 
 use aya_ebpf::helpers::generated::bpf_ktime_get_ns;
+use datapath_common::bgp::BGP_UPLINK;
 use datapath_common::checksum::folded;
 use datapath_common::gateway::ReadinessKey;
 use datapath_common::probe::{
@@ -18,6 +19,7 @@ use crate::base::maps::{ENCRYPTED_PROBES, PROBERS, PROBES, READINESS};
 use crate::base::owner::group;
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
+use crate::nat::bgp;
 use crate::output::encap::{DONT_FRAGMENT, TTL};
 use crate::output::{device, kernel, trace};
 use crate::parse::outer::Outer;
@@ -98,9 +100,11 @@ fn reply(header: &mut ProbeHeader, host: u32) -> Result<(), Reason> {
         return grant(host).map(|()| header.kind = PROBE_REPLY);
     }
     note_readiness(header.nonce, &[0; 16], 0);
-    header.sequence = entry::uplink(u64::from_be(header.nonce))
-        .map_or(0, |uplink| uplink.readiness)
-        .to_be();
+    let readiness = match u64::from_be(header.nonce) {
+        BGP_UPLINK => bgp::node(&[0; 16]).to_word(),
+        id => entry::uplink(id).map_or(0, |uplink| uplink.readiness),
+    };
+    header.sequence = readiness.to_be();
     header.kind = PROBE_READINESS_REPLY;
     Ok(())
 }

@@ -11,7 +11,7 @@ use datapath_common::nat::{
 use datapath_common::{Address, FLOW_ROUTED, HERE, ROUTE_GATEWAY, Reason, Segment};
 
 use super::transit::{self, external, is_node};
-use super::{balance, dnat, on_link, outbound, ports, search};
+use super::{balance, bgp, dnat, on_link, outbound, ports, search};
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::owner::{mac_bytes, mac_words, station};
 use crate::base::packet::Packet;
@@ -56,9 +56,10 @@ pub fn classify(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     let for_host = is_direct(walk) && is_node(&walk.key.destination, walk.ip.v4());
     if !for_host {
         let Some(external) = external(&walk.key.destination, walk.ip.v4()) else {
-            return is_direct(walk).then_some(()).ok_or(Reason::NoTranslation);
+            let passes = is_direct(walk) && !bgp::announces(&walk.key.destination, walk.ip.v4());
+            return passes.then_some(()).ok_or(Reason::NoTranslation);
         };
-        if is_direct(walk) && transit::uplink_on(packet.ifindex(), external).is_none() {
+        if is_direct(walk) && !transit::receives_on(packet.ifindex(), external) {
             return Ok(());
         }
         transit::enter(walk, external.domain, external.vni).ok_or(Reason::NoTranslation)?;

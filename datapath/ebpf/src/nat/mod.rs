@@ -1,6 +1,7 @@
 //! Gateways, NAT and load balancing.
 
 pub(crate) mod balance;
+pub(crate) mod bgp;
 pub(crate) mod dnat;
 pub(crate) mod entries;
 pub(crate) mod floating;

@@ -1,13 +1,13 @@
 //! Packets to the outside: SNAT on the workload's host, and the way out of the gateway node.
 
 use datapath_common::gateway::{
-    EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6,
-    Gateway, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
+    EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_BGP, GATEWAY_HOST, GATEWAY_SNAT4,
+    GATEWAY_SNAT6, Gateway, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
 };
 use datapath_common::{Address, HERE, Reason, slot};
 
 use super::transit::{self, external, host_route, is_node};
-use super::{dnat, ports, search, stale};
+use super::{bgp, dnat, ports, search, stale};
 use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
@@ -39,10 +39,8 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
     if external(&walk.nat.leaves.source, walk.ip.v4()).is_none_or(|it| it.domain != walk.owner.domain) {
         return Err(stale::end(walk));
     }
-    let uplink = entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?;
-    walk.flow.mtu = walk.flow.mtu.min(uplink.active_mtu);
-    match gateway.nodes[uplink.active as usize % NODES_MAX] {
-        HERE => transit::exit(walk, uplink),
+    match choose_node(walk, gateway)? {
+        HERE => transit::exit(walk, gateway),
         peer => transit::tunnel(
             walk,
             peer,
@@ -53,6 +51,17 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
             ),
         ),
     }
+}
+
+/// Returns the peer number of the gateway node, and lowers the flow's MTU to that node's.
+#[inline(always)]
+fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
+    if gateway.flags & GATEWAY_BGP != 0 {
+        return bgp::choose_node(walk, gateway);
+    }
+    let uplink = entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?;
+    walk.flow.mtu = walk.flow.mtu.min(uplink.active_mtu);
+    Ok(gateway.nodes[uplink.active as usize % NODES_MAX])
 }
 
 /// On a gateway node: checks a transit frame from a workload's host and sends it out.
@@ -70,8 +79,7 @@ pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
     search::learn(walk, source);
     walk.nat.answers = kind == FRAME_REPLY;
     copy(&mut walk.nat.leaves.source, &walk.key.source);
-    let uplink = entry::gateway(source.vni).and_then(|gateway| entry::uplink(gateway.uplink));
-    transit::exit(walk, uplink.ok_or(Reason::NoGateway)?)
+    transit::exit(walk, entry::gateway(source.vni).ok_or(Reason::NoGateway)?)
 }
 
 /// Whether the packet belongs to a connection that its destination opened, and could not open one to it.

@@ -2,11 +2,12 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::gateway::{
-    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK, HostRoute, NODES_MAX, Uplink,
+    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, GATEWAY_BGP, Gateway, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
+    HostRoute, NODES_MAX, Uplink,
 };
 use datapath_common::{Address, FLOW_ENCAPSULATE, Reason, RouteKey, Segment, slot};
 
-use super::on_link;
+use super::{bgp, on_link};
 use crate::base::address::{self, aligned};
 use crate::base::entry;
 use crate::base::maps::{EXTERNALS, HOST_ROUTES};
@@ -17,7 +18,7 @@ use crate::stage::route::WHOLE;
 use crate::stage::switch::segment_of;
 
 #[inline(always)]
-fn trie_key(address: &Address, v4: bool) -> Key<RouteKey> {
+pub fn trie_key(address: &Address, v4: bool) -> Key<RouteKey> {
     let words = aligned(address);
     Key::new(
         WHOLE,
@@ -46,8 +47,17 @@ pub fn is_node(address: &Address, v4: bool) -> bool {
 
 /// The uplink of an external address, if that uses this interface.
 #[inline(always)]
-pub fn uplink_on(ifindex: u32, external: &External) -> Option<&'static Uplink> {
+fn uplink_on(ifindex: u32, external: &External) -> Option<&'static Uplink> {
     entry::uplink(entry::gateway(external.vni)?.uplink).filter(|uplink| uplink.ifindex == ifindex)
+}
+
+/// Whether this node takes packets for an external address from this interface.
+#[inline(never)]
+pub fn receives_on(ifindex: u32, external: &External) -> bool {
+    entry::gateway(external.vni).is_some_and(|gateway| match gateway.flags & GATEWAY_BGP {
+        0 => entry::uplink(gateway.uplink).is_some_and(|uplink| uplink.ifindex == ifindex),
+        _ => bgp::is_node_of(gateway),
+    })
 }
 
 /// The uplink that announces an address on this interface.
@@ -102,9 +112,17 @@ pub fn fit_tunnel(walk: &mut Walk) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Sends the packet out of this node's external interface. `Nat::leaves` has its external source.
+/// Sends the packet from this node to the outside. `Nat::leaves` has its external source.
+#[inline(always)]
+pub fn exit(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
+    match gateway.flags & GATEWAY_BGP {
+        0 => exit_to_segment(walk, entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?),
+        _ => bgp::exit(walk),
+    }
+}
+
 #[inline(never)]
-pub fn exit(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
+fn exit_to_segment(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
     let (v4, ifindex) = (walk.ip.v4(), uplink.ifindex);
     let next_hop = if v4 { uplink.next_hops[1] } else { uplink.next_hops[0] };
     if ifindex == 0 || same(mac_words(&next_hop), [0; 3]) {

@@ -3,7 +3,7 @@
 use aya_ebpf::helpers::bpf_skb_vlan_pop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_NEXT_HOP, EXIT_ROUTE};
+use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_LEARNED, EXIT_NEXT_HOP, EXIT_ROUTE};
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
 use datapath_common::{
     FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
@@ -18,7 +18,7 @@ use crate::base::walk::Walk;
 use crate::base::{address, leg};
 use crate::conntrack::{events, flow};
 use crate::function::legs;
-use crate::nat::transit;
+use crate::nat::{bgp, transit};
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
 use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate};
@@ -135,6 +135,9 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
         EXIT_NEXT_HOP => {
             let route = transit::host_route(&flow.actions.destination, walk.ip.v4()).ok_or(Reason::Unroutable)?;
             kernel::redirect_neighbour(flow.target, &route.next_hop, address::pretends(&route.next_hop))
+        }
+        EXIT_LEARNED => {
+            bgp::send(&flow.actions.destination, walk.ip.v4(), transport::entropy(walk)).map(|()| Verdict::Redirect)
         }
         _ => kernel::redirect(flow.target),
     }

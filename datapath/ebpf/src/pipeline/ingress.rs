@@ -2,10 +2,10 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_TUNNEL, HERE, Reason, SEGMENT_GENEVE, SLOT_FORWARD, Segment, slot};
+use datapath_common::{FLOW_TUNNEL, HERE, Reason, SEGMENT_GENEVE, SLOT_FORWARD, STATION_EXTERNAL, Segment, slot};
 
 use super::finish::finish;
-use crate::base::fields::FRAME_OFFSET_MAX;
+use crate::base::fields::{EXTERNAL_VTEP, FRAME_OFFSET_MAX};
 use crate::base::headers::{ETHERNET, Ethernet, ether};
 use crate::base::maps::SETTINGS;
 use crate::base::owner::{group as is_group, mac_bytes, owns, station};
@@ -114,6 +114,10 @@ fn source(
     if !routed {
         match station(vni, frame.source) {
             Some(station) if station.peer == host && host != HERE => {}
+            // A multihomed machine sends through several VTEPs.
+            Some(station) if host == EXTERNAL_VTEP && station.flags & STATION_EXTERNAL != 0 => {
+                walk.arrival.host = station.peer;
+            }
             _ => return Err(Reason::WrongVtep),
         }
     }

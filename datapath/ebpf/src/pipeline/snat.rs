@@ -18,7 +18,7 @@ use crate::base::words::{copy, equal};
 use crate::conntrack::flow;
 use crate::local::punt;
 use crate::nat::inbound::is_direct;
-use crate::nat::{dnat, floating, outbound, reuse, transit};
+use crate::nat::{bgp, dnat, floating, outbound, reuse, transit};
 
 /// Called by `forward`.
 #[classifier]
@@ -41,6 +41,9 @@ fn try_snat(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         if closes {
             reuse::record_close(walk);
         }
+    }
+    if walk.nat.inbound && !walk.tracked.reply {
+        bgp::remember_node(walk);
     }
     match source(walk) {
         Ok(()) => forward::chain_or_commit(packet, walk),

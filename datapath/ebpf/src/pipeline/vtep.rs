@@ -12,9 +12,10 @@ use datapath_common::{
 };
 
 use super::finish::finish;
-use crate::base::fields::Owner;
+use crate::base::fields::{EXTERNAL_VTEP, Owner};
 use crate::base::headers::{Udp, Vxlan};
 use crate::base::maps::{SEGMENTS, SETTINGS};
+use crate::base::owner::trusts_vtep;
 use crate::function::transit;
 
 use crate::base::packet::Packet;
@@ -71,10 +72,11 @@ fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> R
             KERNEL_SHARED_VXLAN
         }
         != 0;
-    if shared && !has_our_vni(packet, &outer) {
+    let vni = peek_vni(packet, &outer);
+    if shared && vni < TRANSIT_STEP && SEGMENTS.get_ptr(vni).is_none() {
         return Ok(Verdict::Pass);
     }
-    let host = match record(walk, &outer) {
+    let host = match record(walk, &outer, vni) {
         Err(_) if shared => return Ok(Verdict::Pass),
         host => host?,
     };
@@ -101,7 +103,7 @@ fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Res
     if vni == PROBE_VNI && address::same(&outer.source, local) {
         return probe::returned(packet, &outer);
     }
-    let host = record(walk, &outer)?;
+    let host = record(walk, &outer, vni)?;
     // Other hosts are probed by VXLAN only.
     if vni == PROBE_VNI && !outer.geneve {
         return probe::by_device(packet, &outer, host, local);
@@ -110,28 +112,32 @@ fn from_device(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Res
     inner_frame(packet, walk)
 }
 
-/// VXLAN and Geneve have their VNI at the same offset.
+/// Reads the VNI before the header is checked; 0 if it is missing. VXLAN and Geneve have it at the same offset.
 #[inline(always)]
-fn has_our_vni(packet: &Packet, outer: &Outer) -> bool {
+fn peek_vni(packet: &Packet, outer: &Outer) -> u32 {
     let mut word = [0; 4];
     let read = packet.load(
         (outer.udp + size_of::<Udp>() + offset_of!(Vxlan, vni)) as u32,
         4,
         &mut word,
     );
-    let vni = u32::from_be_bytes(word) >> 8;
-    read.is_ok() && (vni >= TRANSIT_STEP || SEGMENTS.get_ptr(vni).is_some())
+    read.map_or(0, |_| u32::from_be_bytes(word) >> 8)
 }
 
-/// Records the outer header and returns the sender's peer number.
+/// Records the outer header and returns the sender's peer number. External VTEPs are not in `VTEPS`, so they
+/// cannot use reserved VNIs.
 #[inline(always)]
-fn record(walk: &mut Walk, outer: &Outer) -> Result<u32, Reason> {
+fn record(walk: &mut Walk, outer: &Outer, vni: u32) -> Result<u32, Reason> {
     walk.flow.outer = address::address(words::copied(&address::words(&outer.source)));
     walk.arrival.geneve = outer.geneve;
     walk.arrival.encrypted = outer.encrypted;
     walk.arrival.v4 = outer.v4;
     walk.arrival.ecn = outer.ecn;
-    walk.arrival.host = *entry::host(&walk.flow.outer).ok_or(Reason::UnknownVtep)?;
+    walk.arrival.host = match entry::host(&walk.flow.outer) {
+        Some(host) => *host,
+        None if trusts_vtep(vni, &walk.flow.outer) => EXTERNAL_VTEP,
+        None => return Err(Reason::UnknownVtep),
+    };
     Ok(walk.arrival.host)
 }
 

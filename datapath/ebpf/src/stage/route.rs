@@ -2,8 +2,8 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::{
-    Address, FLOW_ENCAPSULATE, FLOW_ROUTED, Hop, MemberKey, NEIGHBOUR_ROUTER, Neighbour, Port, ROUTE_BLACKHOLE,
-    ROUTE_CONNECTED, ROUTE_GATEWAY, ROUTE_VIA, Reason, Route, RouteKey, Segment, Station, slot,
+    Address, FLOW_ENCAPSULATE, FLOW_ROUTED, Hop, MemberKey, NEIGHBOUR_EXTERNAL, NEIGHBOUR_ROUTER, Neighbour, Port,
+    ROUTE_BLACKHOLE, ROUTE_CONNECTED, ROUTE_GATEWAY, ROUTE_VIA, Reason, Route, RouteKey, Segment, Station, slot,
 };
 
 use super::answer;
@@ -155,14 +155,14 @@ fn connected(walk: &mut Walk, vni: u32) -> Result<(), Reason> {
     Ok(())
 }
 
-/// A station's address, or one of its prefixes; never the router's.
+/// A station's address, or one of its prefixes; never the router's or an external machine's.
 #[inline(always)]
 fn owner(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
     let owner = match neighbour(vni, address) {
         None => prefix(vni, address, v4),
         owner => owner,
     }?;
-    if owner.flags & NEIGHBOUR_ROUTER == 0 {
+    if owner.flags & (NEIGHBOUR_ROUTER | NEIGHBOUR_EXTERNAL) == 0 {
         Some(owner)
     } else {
         None

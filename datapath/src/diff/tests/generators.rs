@@ -119,6 +119,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &DomainSpec) -> Forward
             flood: index == 1,
             members: [].into(),
             conntrack_zone: 0,
+            stretch: None,
             services: Default::default(),
         };
         wanted.networks.insert(label(&format!("net-{index}")), segment);

@@ -80,6 +80,7 @@ impl SimulatedHost {
         let interfaces: Interfaces = numbers.endpoints.iter().map(interface).collect();
         let tunnels = Tunnels {
             hosts: [(NodeId::of_key(&[7; 32]), first)].into(),
+            external: Default::default(),
             peers: [(first, peer(domain))].into(),
         };
         work(Inputs {

@@ -2,7 +2,9 @@
 //! active node independently.
 
 mod announcer;
+pub(crate) mod bgp;
 mod election;
+pub(crate) mod export;
 mod neighbours;
 mod node;
 mod segment;
@@ -10,15 +12,19 @@ mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aya::Ebpf;
 use datapath_common::gateway::{ReadinessKey, Uplink};
 use datapath_common::probe::readiness_request;
 use datapath_common::{Address, PEER_CONFIRMED, Peer};
+use membership::id::NodeId;
 use overlay::fact::Vtep;
 use overlay::object::domain::Encryption;
+use tokio::sync::watch;
 
+use self::bgp::{BgpMonitor, LearnedRoutes};
 use self::election::Readiness;
 use self::neighbours::OnLinkMap;
 use self::uplink::UplinkMonitor;
@@ -74,14 +80,23 @@ pub struct GatewayMonitor {
     encrypted_sockets: Sockets,
     encrypted_peers: MapHandle<Address, Peer>,
     replies: MapHandle<ReadinessKey, u32>,
+    /// The replies to the previous round.
+    received: BTreeMap<ReadinessKey, u32>,
     installed: MapHandle<u64, Uplink>,
+    bgp: BgpMonitor,
     on_link: OnLinkMap,
     watched: BTreeMap<u64, UplinkMonitor>,
     rounds: u64,
 }
 
 impl GatewayMonitor {
-    pub(crate) fn open(ebpf: &Ebpf, local: LocalVtep, tunnels: &EncryptedTunnels) -> Result<Self, Error> {
+    pub(crate) fn open(
+        ebpf: &Ebpf,
+        node: NodeId,
+        local: LocalVtep,
+        tunnels: &EncryptedTunnels,
+        learned: watch::Receiver<Arc<LearnedRoutes>>,
+    ) -> Result<Self, Error> {
         Ok(Self {
             local,
             netlink: Netlink::connect()?,
@@ -89,7 +104,9 @@ impl GatewayMonitor {
             encrypted_sockets: Sockets::encrypted(tunnels.namespace.clone()),
             encrypted_peers: elements(ebpf, ENCRYPTED_PEERS)?,
             replies: elements(ebpf, "READINESS")?,
+            received: BTreeMap::new(),
             installed: elements(ebpf, "UPLINKS")?,
+            bgp: BgpMonitor::new(node, elements(ebpf, "BGP_NODES")?, learned),
             on_link: elements(ebpf, "ON_LINK")?,
             watched: BTreeMap::new(),
             rounds: 0,
@@ -107,43 +124,51 @@ impl GatewayMonitor {
         }
         self.rounds += 1;
         self.watched.retain(|id, _| wanted.contains_key(id));
-        let (replies, mut statuses) = (BTreeMap::from_iter(self.replies.drain()?), BTreeMap::new());
+        self.received = BTreeMap::from_iter(self.replies.drain()?);
+        let mut statuses = BTreeMap::new();
         for (&id, wanted) in wanted {
-            let reply = |node| replies.get(&ReadinessKey { uplink: id, node }).copied();
             let nodes = wanted.nodes.iter().enumerate().map(|(position, vtep)| {
-                let ends = self.local.tunnel(vtep.as_ref()?)?;
-                let request = Request {
-                    ends,
-                    sequence: 0,
-                    nonce: id,
-                    size: 0,
-                    lane: self.rounds,
-                };
-                let peer = self.encrypted_peers.get(&address(ends.1)).ok().flatten();
-                let sockets = match wanted
-                    .encryption
-                    .applies(peer.is_some_and(|it| it.flags & PEER_CONFIRMED != 0))
-                {
-                    true => &mut self.encrypted_sockets,
-                    false => &mut self.sockets,
-                };
-                // A probe that cannot be sent counts as lost.
-                let _ = sockets.send(&request, self.local.port, &readiness_request(id));
-                let readiness = Readiness::decode(reply(address(ends.1))?);
+                let readiness = Readiness::decode(self.probe(id, vtep.as_ref()?, wanted.encryption)?);
                 Some(match wanted.stopped.contains(&position) {
                     true => readiness.without_daemon(),
                     false => readiness,
                 })
             });
             let (nodes, installed) = (Vec::from_iter(nodes), self.installed.get(&id)?);
+            let was_probed = self.reply(id, [0; 16]).is_some();
             let watched = self
                 .watched
                 .entry(id)
                 .or_insert_with(|| UplinkMonitor::new(id, installed));
-            watched.observe(&nodes, reply([0; 16]).is_some());
+            watched.observe(&nodes, was_probed);
             statuses.insert(id, watched.decide(&self.netlink, wanted, drained).await);
             watched.resolve_neighbours(&self.on_link)?;
         }
         Ok(statuses)
+    }
+
+    /// Probes a node, and returns its reply to the previous round.
+    fn probe(&mut self, uplink: u64, vtep: &Vtep, encryption: Encryption) -> Option<u32> {
+        let ends = self.local.tunnel(vtep)?;
+        let request = Request {
+            ends,
+            sequence: 0,
+            nonce: uplink,
+            size: 0,
+            lane: self.rounds,
+        };
+        let peer = self.encrypted_peers.get(&address(ends.1)).ok().flatten();
+        let sockets = match encryption.applies(peer.is_some_and(|it| it.flags & PEER_CONFIRMED != 0)) {
+            true => &mut self.encrypted_sockets,
+            false => &mut self.sockets,
+        };
+        // A probe that cannot be sent counts as lost.
+        let _ = sockets.send(&request, self.local.port, &readiness_request(uplink));
+        self.reply(uplink, address(ends.1))
+    }
+
+    /// The address zero has a reply if another host has probed this one.
+    fn reply(&self, uplink: u64, node: Address) -> Option<u32> {
+        self.received.get(&ReadinessKey { uplink, node }).copied()
     }
 }

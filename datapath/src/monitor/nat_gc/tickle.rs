@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
 use aya::Ebpf;
+use datapath_common::bgp::{BGP_UPLINK, EXPORT_MAC};
 use datapath_common::gateway::{OnLink, Uplink};
 use datapath_common::{ConnectionKey, NeighbourKey};
 use etherparse::PacketBuilder;
@@ -13,6 +14,7 @@ use super::targets::Workload;
 use crate::bpf::maps::elements;
 use crate::bpf::service::{PortId, ServiceSender, packet_socket, send_frame};
 use crate::error::Error;
+use crate::monitor::gateway::export::STANDBY;
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::ip;
 
@@ -44,6 +46,12 @@ impl Tickler {
     /// Sends a tickle ACK to the outside client that is the source of `tuple`. Inactive gateway nodes do this too,
     /// because the active node has no entry for connections that have been idle since a failover.
     pub(super) fn client(&self, uplink: u64, tuple: &ConnectionKey) -> Result<(), Error> {
+        if uplink == BGP_UPLINK {
+            // The program on that device sends it by a learned route.
+            let frame = frame(EXPORT_MAC, EXPORT_MAC, tuple);
+            let _ = nix::net::if_::if_nametoindex(STANDBY).and_then(|it| send_frame(&self.outside, it, &frame));
+            return Ok(());
+        }
         let Some(uplink) = self.uplinks.get(&uplink)?.filter(|it| it.ifindex != 0) else {
             return Ok(());
         };

@@ -145,6 +145,7 @@ impl Plan {
             versions: 1,
         });
         View {
+            evpn: BTreeMap::new(),
             domain: self.domain(),
             spec: DomainSpec {
                 description: Description::default(),
@@ -205,6 +206,7 @@ impl Net {
                 allocation_ranges: Default::default(),
                 allocate_addresses: true,
                 unrouted_subnets: Default::default(),
+                evpn: None,
                 metadata: None,
                 owner: None,
             },

@@ -82,7 +82,7 @@ pub(super) fn is_revoked(daemon: &dyn Backend, author: &Author, Certificate(der)
     matches!(author, Author::Certified(name) | Author::Restricted(name, _) if daemon.is_revoked(name, der))
 }
 
-/// Removes list items of other domains, and the names of other domains from conditions.
+/// Removes list items of other domains, the names of other domains from conditions, and the provider's routes.
 pub(super) fn redact_other_domains(json: &mut Value, author: &Author) {
     match json {
         Value::Array(items) => {
@@ -98,6 +98,9 @@ pub(super) fn redact_other_domains(json: &mut Value, author: &Author) {
                 && let Some((redacted, message)) = reason.redacted_message().zip(fields.get_mut("message"))
             {
                 *message = redacted.into();
+            }
+            if fields.contains_key("learned_count") {
+                fields.insert("learned_routes".into(), Value::Array(Vec::new()));
             }
             fields.values_mut().for_each(|it| redact_other_domains(it, author));
         }

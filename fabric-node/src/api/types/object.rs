@@ -10,6 +10,7 @@ use super::PeerState;
 use super::chain::StepStatus;
 use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
 use super::observe::Flows;
+use super::routing::{BgpNodeStatus, EvpnStatus};
 use super::version::Version;
 
 /// A stored object with its status. Without `status` it is a valid manifest.
@@ -60,12 +61,18 @@ pub struct ObjectStatus {
     /// Which hosts have applied the object. Returned only when a single object is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub programmed: Option<Programmed>,
-    /// A gateway's active node.
+    /// A gateway's active node. With `bgp` there may be several, separated by commas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<String>,
     /// A gateway's nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<GatewayNode>,
+    /// The routes of a gateway's nodes, if it has `bgp`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bgp: Vec<BgpNodeStatus>,
+    /// A network's hosts and external machines, if it has `evpn`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evpn: Option<EvpnStatus>,
     /// A gateway's SNAT ports in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports_used: Option<usize>,
@@ -81,6 +88,13 @@ pub struct ObjectStatus {
     /// A domain's use of each limit in its quota. Returned only when a single object is requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub quota: Vec<QuotaUsage>,
+}
+
+impl ObjectStatus {
+    /// Whether a node carries the gateway's traffic.
+    pub(crate) fn is_active(&self, node: &str) -> bool {
+        self.active.iter().flat_map(|it| it.split(',')).any(|it| it == node)
+    }
 }
 
 /// The use of one limit of a domain's quota.

@@ -45,6 +45,12 @@ Gateway blue out NAT, snatAddresses: [224.0.0.9] | multicast
 Gateway blue out NAT, snatAddresses: ['2001:db8::1'] | needs a next hop
 Gateway blue out NAT | spec.snatAddresses: this mode requires it
 Gateway blue out router: core, mode: host, nodes: [a] | spec.nodes: this mode does not use it
+Gateway blue out NAT, bgp: {}, snatAddresses: [203.0.113.9] | spec.interface: `bgp` replaces it
+Gateway blue out router: core, mode: nat, nodes: [a], bgp: {} | spec.snatAddresses: this mode requires it
+Gateway blue out router: core, mode: host, bgp: {} | spec.bgp: this mode does not use it
+Network blue x subnets: [10.1.0.0/24], evpn: {vteps: [192.0.2.9], accept: [10.1.0.9]} | spec.vni: EVPN needs
+Network blue x subnets: [10.1.0.0/24], vni: 9, evpn: {vteps: ['2001:db8::9'], accept: [10.1.0.9]} | must have IPv4
+Network blue x subnets: [10.1.0.0/24], vni: 9, evpn: {vteps: [192.0.2.9], accept: []} | spec.evpn.accept
 Gateway blue out router: edge, mode: host | no Router edge
 Gateway red again router: core, mode: host | a router has one gateway
 Gateway red out NAT, snatAddresses: [203.0.113.16] | conflicts with FloatingIP ip

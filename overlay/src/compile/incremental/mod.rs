@@ -173,6 +173,13 @@ impl IncrementalState {
 
     fn insert_entry(&mut self, (vni, mac): (Vni, Mac), station: &FdbEntry, view: &View) {
         let (endpoint, place, identity) = (station.endpoint.clone(), station.place, station.identity);
+        if let Location::External(_) = place {
+            // Only a full compile changes external machines, but a policy change must update their groups.
+            let mut networks = view.networks.values().filter(|it| it.spec.vni == Some(vni));
+            return networks
+                .find_map(|it| it.spec.evpn.as_ref().filter(|it| it.labels.identity() == identity))
+                .map_or((), |evpn| self.identities.add(identity, &evpn.labels));
+        }
         if station.sharing.as_ref().is_some_and(|sharing| sharing.secondary) {
             return self.secondary.entry(endpoint).or_default().push((vni, mac));
         }

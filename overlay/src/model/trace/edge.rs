@@ -90,15 +90,27 @@ impl Tracer {
         if is_service || self.floating.contains_key(&to.ip()) || gateway.spec.snat_addresses.contains(&to.ip()) {
             return self.inbound(path);
         }
-        path.step(
-            Stage::Gateway,
-            object,
-            format!(
-                "out of {}",
-                gateway.spec.interface.as_deref().unwrap_or("the host's uplink")
-            ),
-        );
+        let Some(exit) = self.exit(&path, gateway) else {
+            let why = format!("the node has learned no route to {}; check its BGP sessions", to.ip());
+            return path.dropped("no_gateway", object, why);
+        };
+        path.step(Stage::Gateway, object, exit);
         path.end(object, "sent to the outside".into())
+    }
+
+    /// Describes how a packet leaves the last host of its path, if it can.
+    fn exit(&self, path: &Path, gateway: &Gateway) -> Option<String> {
+        if gateway.spec.bgp.is_none() {
+            let interface = gateway.spec.interface.as_deref();
+            return Some(format!("out of {}", interface.unwrap_or("the host's uplink")));
+        }
+        let Some(routes) = path.hosts.last().and_then(|it| self.learned.get(it)) else {
+            return Some("out by a learned route".into());
+        };
+        let (prefix, hops) = longest_match(routes.iter().map(|it| (&it.0, it)), path.tuple.destination.ip())?;
+        Some(format!(
+            "out by the learned route {prefix} {hops}; flows spread over all ready nodes"
+        ))
     }
 
     fn snat(&self, path: &mut Path, from: Workload<'_>, (name, gateway): (&Label, &Gateway)) -> Option<()> {
@@ -150,7 +162,12 @@ impl Tracer {
         };
         let (object, router) = (Some((Kind::Gateway, name)), &gateway.spec.router);
         self.reach_gateway(&mut path, (name, gateway));
-        path.step(Stage::Gateway, object, format!("receives it for {to}"));
+        let mut announced = gateway.spec.external_prefixes().filter(|_| gateway.spec.bgp.is_some());
+        let message = match announced.find(|(_, it)| it.contains(&to)) {
+            Some((_, prefix)) => format!("receives it for {to}; all ready nodes announce {prefix}"),
+            None => format!("receives it for {to}"),
+        };
+        path.step(Stage::Gateway, object, message);
         if longest_match(&self.domain.routers[router].routes, path.tuple.source.ip()) != Some(&Route::Gateway) {
             return path.dropped("gateway_source", None, "the source is not an outside address".into());
         }

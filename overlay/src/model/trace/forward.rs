@@ -94,6 +94,9 @@ impl Tracer {
     }
 
     fn switch(&self, mut path: Path, from: Option<Workload<'_>>, network: &NetworkName, address: IpAddr) -> Vec<Path> {
+        if self.is_machine(network, address) {
+            return self.send_to_machine(path, from, network, address);
+        }
         let Some(to) = self.workload(address, self.domain.networks.get(network).map(|it| it.vni)) else {
             return self.drop_unowned(path, address, "unknown_neighbour");
         };

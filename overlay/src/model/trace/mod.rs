@@ -1,13 +1,15 @@
 //! Computes the steps of a connection's first packet on each host, from a domain's view.
 
 mod edge;
+mod evpn;
 mod forward;
 mod path;
 mod policy;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 
 pub use self::path::{Path, Stage, Step, Tuple};
@@ -27,6 +29,10 @@ pub struct Tracer {
     pub domain: Forwarding,
     /// Each gateway's active node; `None` if no node is ready. Gateways that are not listed use their first node.
     pub active: BTreeMap<Label, Option<NodeId>>,
+    /// The learned routes of gateway nodes that use BGP, each with a description of its next hops.
+    pub learned: BTreeMap<NodeId, Vec<(IpNet, String)>>,
+    /// Stands for any external machine of a network that uses EVPN.
+    machines: BTreeMap<NetworkName, FdbEntry>,
     /// Endpoints and load balancers by address.
     pub names: HashMap<IpAddr, Label>,
     /// Where subnets overlap, a source address stands for the workload in this conntrack zone.
@@ -78,13 +84,17 @@ impl Tracer {
     /// Compiles the domain for a host that has all networks and no endpoint.
     #[must_use]
     pub fn new(view: View) -> Self {
-        let (domain, _) = compile_all(
+        let (domain, policies) = compile_all(
             &view,
             NodeId::of_key(&[0; 32]),
             &view.networks.keys().cloned().collect(),
         );
         let mut owners = HashMap::<_, Vec<_>>::new();
-        for (key, station) in &domain.stations {
+        for (key, station) in domain
+            .stations
+            .iter()
+            .filter(|(_, it)| matches!(it.place, Location::Host(_)))
+        {
             station
                 .addresses
                 .iter()
@@ -95,7 +105,14 @@ impl Tracer {
             let all = member.floating.iter();
             all.map(|(inner, external)| (*external, (*inner, member.station.0)))
         });
+        let machines = domain.networks.iter().filter_map(|(name, it)| {
+            let spec = &it.stretch.as_ref()?.spec;
+            let entry = compile::evpn::fdb_entry(spec, &policies.selectors, None, Ipv4Addr::UNSPECIFIED);
+            Some((name.clone(), entry))
+        });
         let mut tracer = Self {
+            machines: machines.collect(),
+            learned: BTreeMap::new(),
             zone: 0,
             owners,
             holders: holders.map(|(key, _)| *key).collect(),
@@ -153,6 +170,9 @@ impl Tracer {
     #[must_use]
     pub fn paths(&self, tuple: Tuple, backend: Option<SocketAddr>) -> Vec<Path> {
         let (mut path, source) = (Path::new(tuple, backend), tuple.source.ip());
+        if let Some(paths) = self.receive_from_machine(&path) {
+            return paths;
+        }
         if self.is_outside(source) {
             path.step(Stage::Source, None, format!("{source} is outside the domain"));
             return self.inbound(path);

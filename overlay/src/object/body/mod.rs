@@ -293,6 +293,7 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             allocation_ranges: Default::default(),
             allocate_addresses: true,
             unrouted_subnets: Default::default(),
+            evpn: None,
             metadata: None,
             owner: None,
             description: Description::default(),

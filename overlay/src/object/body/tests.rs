@@ -97,6 +97,7 @@ fn network() -> Spec {
         allocation_ranges: Default::default(),
         allocate_addresses: true,
         unrouted_subnets: Default::default(),
+        evpn: None,
         metadata: None,
         owner: None,
     })

@@ -94,6 +94,13 @@ pub struct DomainSpec {
     pub owner: Option<Label>,
 }
 
+impl DomainSpec {
+    /// Whether its tunnels may be clear VXLAN, as external VTEPs need.
+    pub(crate) fn permits_evpn(&self) -> bool {
+        self.encapsulation == Encapsulation::Vxlan && self.encryption != Encryption::Required
+    }
+}
+
 impl Definition for DomainSpec {
     const FIELDS: &[Field] = &[
         Field::new(1, "description"),

@@ -33,6 +33,10 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub next_hops: Bounded<IpAddr, 8>,
+    /// Makes all nodes active. They announce the external addresses, and learn their next hops, through the host's
+    /// routing daemon.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bgp: Option<Bgp>,
     /// Shared source addresses.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
@@ -72,6 +76,11 @@ pub struct GatewaySpec {
     pub owner: Option<Label>,
 }
 
+/// It has no settings: peers and policies are in the routing daemon's configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Bgp {}
+
 /// How packets leave through a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -100,6 +109,7 @@ impl Definition for GatewaySpec {
         Field::new(12, "description"),
         Field::new(13, "owner").since(7),
         Field::new(14, "poolAddresses").since(7),
+        Field::new(15, "bgp").since(7),
     ];
 
     const COLUMNS: &[Column] = &[
@@ -144,7 +154,11 @@ impl GatewaySpec {
     /// Whether the gateway forwards traffic of this address's family.
     #[must_use]
     pub fn supports_family(&self, address: IpAddr) -> bool {
-        self.mode == GatewayMode::Host || self.next_hops.iter().any(|hop| hop.is_ipv4() == address.is_ipv4())
+        let is_same_family = |other: IpAddr| other.is_ipv4() == address.is_ipv4();
+        match self.bgp {
+            Some(_) => self.external_prefixes().any(|(_, it)| is_same_family(it.addr())),
+            None => self.mode == GatewayMode::Host || self.next_hops.iter().copied().any(is_same_family),
+        }
     }
 
     /// The external prefixes that no other gateway may have, each with the path of its field.

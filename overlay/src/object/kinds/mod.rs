@@ -4,6 +4,7 @@ pub(crate) mod allowed_addresses;
 pub mod chain;
 pub mod domain;
 pub mod endpoint;
+pub mod evpn;
 pub(crate) mod floating_ip;
 pub(crate) mod function;
 pub mod gateway;

@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::domain::Description;
 use super::endpoint::enabled;
+use super::evpn::Evpn;
 use super::metadata::MetadataService;
 use super::services::{Dhcp, Dns};
 use crate::object::SpecError;
@@ -83,6 +84,9 @@ pub struct NetworkSpec {
     /// The metadata service for cloud images; disabled if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Box<MetadataService>>,
+    /// Machines behind other VTEPs that belong to the network. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evpn: Option<Box<Evpn>>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -105,6 +109,7 @@ impl Definition for NetworkSpec {
         Field::new(12, "allocateAddresses").since(7),
         Field::new(13, "unroutedSubnets").since(7),
         Field::new(14, "metadata").since(7),
+        Field::new(15, "evpn").since(7),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
@@ -185,7 +190,16 @@ impl NetworkSpec {
                 Box::new(others.chain([subnet.router_address()]))
             }
         };
-        all.filter(move |address| self.check_assignable(subnet, *address).is_ok())
+        all.filter(move |it| self.check_assignable(subnet, *it).is_ok() && !self.is_left_to_evpn(subnet, *it))
+    }
+
+    /// Whether an IPv4 address lies in a part of its subnet that `evpn.accept` gives to external machines, and no range
+    /// claims it for endpoints. IPv6 addresses are too sparse to clash.
+    fn is_left_to_evpn(&self, subnet: Subnet, address: IpAddr) -> bool {
+        let mut accepted = self.evpn.iter().flat_map(|it| it.accept.iter());
+        address.is_ipv4()
+            && accepted.any(|it| it.contains(address) && it.net().prefix_len() > subnet.net().prefix_len())
+            && self.ranges_in(subnet).next().is_none()
     }
 }
 

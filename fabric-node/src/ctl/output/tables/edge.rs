@@ -1,4 +1,4 @@
-//! The status of gateways and load balancers in `get` and `describe`.
+//! The status of gateways, load balancers and EVPN in `get` and `describe`.
 
 use overlay::forwarding::backends::BackendState;
 use overlay::object::load_balancer::{ServicePort, ServiceProtocol};
@@ -30,7 +30,7 @@ pub(super) fn healthy(status: &ObjectStatus) -> String {
 
 pub(super) fn sections(status: &ObjectStatus) -> String {
     let role = |name, state: &str| match state {
-        _ if status.active.as_ref() == Some(name) => "active",
+        _ if status.is_active(name) => "active",
         "down" | "unreachable" => "-",
         _ => "standby",
     };
@@ -46,14 +46,47 @@ pub(super) fn sections(status: &ObjectStatus) -> String {
         .backends
         .iter()
         .map(|it| vec![it.endpoint.clone(), it.address.clone(), it.state.as_str().to_owned()]);
+    let announced = status
+        .bgp
+        .iter()
+        .map(|it| vec![it.name.clone(), joined(&it.announced), joined(&it.standby)]);
+    let learned = status.bgp.iter().flat_map(|node| {
+        let routes = node.learned_routes.iter();
+        let routes = routes.map(|it| vec![node.name.clone(), it.prefix.clone(), joined(&it.next_hops)]);
+        let more = node.learned_count.saturating_sub(node.learned_routes.len());
+        routes.chain((more > 0).then(|| vec![node.name.clone(), format!("{more} not shown")]))
+    });
+    let hosts = status.evpn.iter().flat_map(|it| &it.hosts);
+    let hosts = hosts.map(|it| {
+        vec![
+            it.name.clone(),
+            it.announced.to_string(),
+            it.learned.to_string(),
+            joined(&it.vteps),
+        ]
+    });
+    let machines = status.evpn.iter().flat_map(|it| &it.machines);
+    let machines = machines.map(|it| vec![it.mac.clone(), it.vtep.clone(), joined(&it.addresses)]);
     let sections = [
-        ("Nodes", ["NODE", "STATE", "ROLE"], Vec::from_iter(nodes)),
-        ("SNAT ports", ["ENDPOINT", "USED", "ALLOCATED"], ports.collect()),
-        ("Backends", ["ENDPOINT", "ADDRESS", "STATE"], backends.collect()),
+        ("Nodes", &["NODE", "STATE", "ROLE"][..], Vec::from_iter(nodes)),
+        (
+            "Announced prefixes",
+            &["NODE", "READY", "LAST RESORT"],
+            announced.collect(),
+        ),
+        ("Learned routes", &["NODE", "PREFIX", "NEXT HOPS"], learned.collect()),
+        (
+            "EVPN hosts",
+            &["HOST", "ANNOUNCED", "LEARNED", "VTEPS"],
+            hosts.collect(),
+        ),
+        ("External machines", &["MAC", "VTEP", "ADDRESSES"], machines.collect()),
+        ("SNAT ports", &["ENDPOINT", "USED", "ALLOCATED"], ports.collect()),
+        ("Backends", &["ENDPOINT", "ADDRESS", "STATE"], backends.collect()),
     ];
     sections
         .into_iter()
         .filter(|(.., rows)| !rows.is_empty())
-        .map(|(title, header, rows)| section(title, &grid(&header, rows)))
+        .map(|(title, header, rows)| section(title, &grid(header, rows)))
         .collect()
 }

@@ -1,0 +1,191 @@
+//! Offers a node's external prefixes to the routing daemon, as kernel routes over two devices. The daemon's route map tells
+//! them apart by interface.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::net::Ipv4Addr;
+
+use datapath_common::bgp::EXPORT_MAC;
+use ipnet::IpNet;
+use membership::id::NodeId;
+use rtnetlink::LinkUnspec;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::AddressScope;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType};
+
+use crate::error::Error;
+use crate::sys::devices::{bridge, create_tap};
+use crate::sys::host_routes::MAIN_TABLE;
+use crate::sys::links::ALIAS;
+use crate::sys::netlink::{Link, Netlink};
+
+/// A tap that vanishes with the daemon. It has the prefixes that this node should attract traffic for.
+const READY: &str = "fabready";
+/// A bridge without ports, which outlives the daemon. It has all prefixes, as a last resort.
+pub(crate) const STANDBY: &str = "fabstandby";
+const READY_METRIC: u32 = 4000;
+const STANDBY_METRIC: u32 = 4001;
+const ROUTE_PROTOCOL: u8 = 77;
+/// FRR 10 forgets the IPv4 routes over a device without an IPv4 address.
+const DEVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 77, 1);
+/// Rounds between checks of the kernel's routes.
+const CHECK_PERIOD: u64 = 50;
+
+/// Prefixes, each with whether the node is ready for it.
+pub(super) type Offers = BTreeMap<IpNet, bool>;
+
+#[derive(Debug)]
+pub(super) struct Exporter {
+    alias: String,
+    tap: Option<File>,
+    /// The arguments of the last successful update.
+    written: Option<(Offers, bool)>,
+}
+
+/// The alias of a node's devices.
+pub(crate) fn alias(node: NodeId) -> String {
+    format!("{ALIAS} {node} bgp")
+}
+
+impl Exporter {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self {
+            alias: alias(node),
+            tap: None,
+            written: None,
+        }
+    }
+
+    /// Until `offers` is complete, the standby routes of an earlier run stay.
+    pub(super) async fn update(
+        &mut self,
+        netlink: &Netlink,
+        offers: &Offers,
+        is_complete: bool,
+        round: u64,
+    ) -> Result<(), Error> {
+        let is_unchanged = self
+            .written
+            .as_ref()
+            .is_some_and(|it| (&it.0, it.1) == (offers, is_complete));
+        if is_unchanged && (offers.is_empty() || !round.is_multiple_of(CHECK_PERIOD)) {
+            return Ok(());
+        }
+        let (former, _) = self.written.take().unwrap_or_default();
+        if offers.is_empty() && (is_complete || former.is_empty()) {
+            self.tap = None;
+            let standby = netlink.link_named(STANDBY).await?;
+            if let Some(standby) = standby.filter(|it| is_complete && it.alias == self.alias) {
+                netlink.delete(&standby).await?;
+            }
+        } else {
+            let (ready, standby) = self.devices(netlink).await?;
+            let routes = netlink.host_routes(MAIN_TABLE).await?;
+            let on = |ifindex| {
+                BTreeSet::from_iter(
+                    routes
+                        .iter()
+                        .filter(|it| it.ifindex == ifindex && it.metric >= READY_METRIC)
+                        .map(|it| it.prefix),
+                )
+            };
+            let mut all = BTreeSet::from_iter(offers.keys().copied());
+            all.extend(
+                on(standby)
+                    .into_iter()
+                    .filter(|it| !is_complete && !former.contains_key(it)),
+            );
+            let preferred = offers
+                .iter()
+                .filter_map(|(prefix, is_ready)| is_ready.then_some(*prefix));
+            set_routes(netlink, standby, STANDBY_METRIC, &on(standby), &all).await?;
+            set_routes(netlink, ready, READY_METRIC, &on(ready), &preferred.collect()).await?;
+        }
+        self.written = Some((offers.clone(), is_complete));
+        Ok(())
+    }
+
+    /// Returns the indexes of the ready and the standby device.
+    async fn devices(&mut self, netlink: &Netlink) -> Result<(u32, u32), Error> {
+        let standby = match netlink.link_named(STANDBY).await? {
+            Some(link) => link,
+            None => netlink.create_link(STANDBY, bridge(STANDBY, EXPORT_MAC)).await?,
+        };
+        if self.tap.is_none() || netlink.link_named(READY).await?.is_none() {
+            self.tap = Some(create_tap(READY, false)?);
+        }
+        let ready = netlink.existing_link(READY).await?;
+        for link in [&ready, &standby] {
+            if !link.up || link.mac != EXPORT_MAC {
+                self.configure(netlink, link).await?;
+            }
+        }
+        Ok((ready.ifindex, standby.ifindex))
+    }
+
+    async fn configure(&self, netlink: &Netlink, link: &Link) -> Result<(), Error> {
+        let action = || format!("configure {}", link.name);
+        netlink.disable_link_local(link).await?;
+        let message = LinkUnspec::new_with_index(link.ifindex)
+            .alias(&self.alias)
+            .address(EXPORT_MAC.into())
+            .arp(false);
+        netlink.change(message.build(), action()).await?;
+        let mut address = netlink
+            .handle
+            .address()
+            .add(link.ifindex, DEVICE_ADDRESS.into(), 32)
+            .replace();
+        address.message_mut().header.scope = AddressScope::Link;
+        address.execute().await.map_err(Error::netlink(action()))?;
+        netlink.up(link).await
+    }
+}
+
+async fn set_routes(
+    netlink: &Netlink,
+    ifindex: u32,
+    metric: u32,
+    installed: &BTreeSet<IpNet>,
+    wanted: &BTreeSet<IpNet>,
+) -> Result<(), Error> {
+    for prefix in wanted.difference(installed) {
+        let added = netlink
+            .handle
+            .route()
+            .add(route(*prefix, ifindex, metric))
+            .replace()
+            .execute()
+            .await;
+        added.map_err(Error::netlink(format!("add a route to {prefix}")))?;
+    }
+    for prefix in installed.difference(wanted) {
+        let removed = netlink
+            .handle
+            .route()
+            .del(route(*prefix, ifindex, metric))
+            .execute()
+            .await;
+        removed.map_err(Error::netlink(format!("remove the route to {prefix}")))?;
+    }
+    Ok(())
+}
+
+/// Its scope is global, so that the host's own packets do not get the device's link-local address.
+fn route(prefix: IpNet, ifindex: u32, metric: u32) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    let header = &mut message.header;
+    header.address_family = match prefix {
+        IpNet::V4(_) => AddressFamily::Inet,
+        IpNet::V6(_) => AddressFamily::Inet6,
+    };
+    (header.table, header.kind) = (RouteHeader::RT_TABLE_MAIN, RouteType::Unicast);
+    header.protocol = RouteProtocol::Other(ROUTE_PROTOCOL);
+    header.destination_prefix_length = prefix.prefix_len();
+    message.attributes.extend([
+        RouteAttribute::Destination(prefix.addr().into()),
+        RouteAttribute::Oif(ifindex),
+        RouteAttribute::Priority(metric),
+    ]);
+    message
+}
