@@ -24,18 +24,18 @@ no_password_leaked() {
     expect 1 '! grep -rls -D skip s3cret /var/log/frr /var/tmp/frr /run/frr /run/.history_frr'
 }
 
-frr_configuration() {
-    local limit=(--limit Host1.example.com)
-    expect 1 "! systemctl is-enabled frr && cp $FRR_CONF /run/stock.conf && echo 'router bgp 64512' >>$FRR_CONF"
-    set_peers 1 '[{interface: up0, bfd: true, password: first-s3cret}]'
-    play_fails 'did not write' site "${limit[@]}"
-    expect 1 "grep 64512 $FRR_CONF && grep -x bgpd=no /etc/frr/daemons && cat /run/stock.conf >$FRR_CONF"
-    play site "${limit[@]}" -vvv --diff
+# Checks the first run of install_twice, in which only host 1 has a peer.
+frr_installed() {
     printed 'up0 password \(hidden\)'
     no_password_leaked
     eventually 1 "vtysh -c 'show running-config' | grep 'up0 password first-s3cret'"
-    play site "${limit[@]}"
-    unchanged
+    expect 2 '! systemctl is-enabled frr && grep -x bgpd=no /etc/frr/daemons'
+}
+
+foreign_frr() {
+    expect 2 "echo 'router bgp 64512' >>$FRR_CONF"
+    play_fails 'did not write' site --limit Host2.example.com -e '{fabric_bgp_as: 65002, fabric_bgp_peers: [{interface: up0}]}'
+    expect 2 "tail -n 1 $FRR_CONF | grep 64512 && grep -x bgpd=no /etc/frr/daemons && sed -i /64512/d $FRR_CONF"
 }
 
 frr_changes() {
@@ -92,6 +92,7 @@ received() {
 frr_traffic() {
     local n
     start_router
+    set_peers 1 '[{interface: up0, bfd: true, password: s3cret, evpn: true}]'
     set_peers 2 '[{interface: up0, underlay: true, bfd: true}]'
     set_peers 3 '[{address: 192.0.2.4, as: 65100, gateway: false, evpn: true}]'
     play site

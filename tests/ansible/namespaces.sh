@@ -19,7 +19,9 @@ daemon_pids() {
 
 install_twice() {
     bare_hosts 1 2 3
+    set_peers 1 '[{interface: up0, bfd: true, password: first-s3cret}]'
     play site -vvv --diff
+    frr_installed
     printed 'Join with the token'
     ! grep -F fabric1. "$work/output" || fail "the output contains a token"
     expect 1 'fabricctl token create | grep -F fabric1.'
@@ -147,7 +149,7 @@ upgrade() {
 isolate
 inventory 3 "fabric_package=$work/fabric-node.tar.gz"
 versions=("$venv/bin")
-scenarios=(install_twice modules bad_configuration workloads_ping frr_configuration)
+scenarios=(install_twice modules bad_configuration workloads_ping foreign_frr)
 if [[ -n ${FABRIC_LONG:-} ]]; then
     versions+=(/usr/bin)
     scenarios+=(frr_changes frr_traffic frr_left_alone)
