@@ -1,10 +1,12 @@
 # shellcheck shell=bash
 # The routing daemons' configurations. Those of the hosts follow deploy/guide/bgp.md, with shorter timers for a restart.
+# FRR 8.4 does not restore a member of a kernel nexthop group when its link returns, so these groups are turned off.
 
 host_frr_config() {
     local as=$((65000 + ${1#fab})) family
     cat <<CONF
 frr defaults datacenter
+no zebra nexthop kernel enable
 bgp route-map delay-timer 1
 route-map fabric permit 10
  match interface fabready
@@ -108,6 +110,7 @@ router_config() {
     local host family
     cat <<CONF
 frr defaults datacenter
+no zebra nexthop kernel enable
 bgp route-map delay-timer 1
 bgp as-path access-list own permit ^\$
 route-map own permit 10
