@@ -1,0 +1,178 @@
+"""Connections through a gateway with `bgp` survive whatever makes the router or the hosts choose another node."""
+
+import socket
+from contextlib import ExitStack, contextmanager
+from subprocess import PIPE
+
+import lab
+from gateway import NODES, Case, links
+from lab import eventually
+from traffic import PAYLOAD, Connection, exchange, exchange_datagrams, repeating
+
+PER_PATH = 8
+
+
+class Survival(Case):
+    @contextmanager
+    def long_connections(self):
+        """Keeps some connections busy in the block, and yields a check of others, which are idle between checks.
+
+        The load balancer's backends change twice after they have opened, so that no hash leads to their hosts.
+        """
+        site = self.site
+        with ExitStack() as stack:
+            opened = [stack.enter_context(Connection(site.servers, path)) for path in site.paths() * 3 * PER_PATH]
+            third = len(opened) // 3
+            busy, client_first, server_first = (opened[start : start + third] for start in range(0, 3 * third, third))
+            exchange(opened)
+            stack.callback(site.apply, backends=site.backends)
+            for backends in ["web2", "web3"], ["web3"]:
+                site.apply(backends=backends)
+
+            def check():
+                exchange(client_first)
+                exchange(server_first, first=1)
+
+            with repeating(lambda: exchange(busy)):
+                yield check
+                check()
+
+    @contextmanager
+    def no_loss(self):
+        """Fails if a datagram is lost on any path while the block runs."""
+        with ExitStack() as stack:
+            paths = self.site.paths() * PER_PATH
+            flows = [(path, stack.enter_context(path.connect(socket.SOCK_DGRAM))) for path in paths]
+            with repeating(lambda: [exchange_datagrams(self.site.servers, *flow) for flow in flows]):
+                yield
+
+    def await_only(self, *nodes):
+        self.site.await_links(links(*nodes))
+        self.site.await_active(nodes)
+
+    def drain_and_undrain(self):
+        self.addCleanup(lab.fabricctl, "node undrain fab1")
+        with self.long_connections() as check, self.no_loss():
+            lab.fabricctl("node drain fab1")
+            self.await_only("fab2")
+            check()
+            self.assertEqual(self.site.conditions(), {"NodeDrained"})
+            self.assert_spread("snat", links("fab2"))
+            lab.fabricctl("node undrain fab1")
+            self.site.await_ready()
+
+    @contextmanager
+    def interrupted(self, *command):
+        """Ends something on fab1 with a command of lab.sh, and starts it again after the block."""
+        lab.lab_sh(*command, "fab1")
+        try:
+            yield
+        finally:
+            lab.lab_sh(*command[:-1], "start", "fab1")
+        self.site.await_ready()
+
+
+class Failures(Survival):
+    def test_drain_loses_no_packet(self):
+        self.drain_and_undrain()
+
+    def test_node_is_added_and_removed(self):
+        self.addCleanup(self.site.apply, nodes=NODES)
+        with self.long_connections() as check:
+            with self.no_loss():
+                self.site.apply(nodes=lab.HOSTS)
+                self.site.await_ready()
+            check()
+            self.site.apply(nodes=NODES)
+            self.site.await_ready()
+
+    def test_node_is_powered_off(self):
+        with self.long_connections() as check:
+            self.fail_link("fab1", "up0", "silent")
+            self.fail_link("fab1", "up1", "silent")
+            lab.ip("underlay", "link set fab1 down")
+            try:
+                check()
+                self.await_only("fab2")
+            finally:
+                with self.interrupted("off"):
+                    self.assert_works(self.site.paths())
+
+    def lose_link(self, how):
+        with self.long_connections() as check:
+            self.fail_link("fab1", "up0", how)
+            check()
+            self.site.await_links(links(*NODES) - {"fab1-up0"})
+            lab.lab_sh("bgp", "link", "fab1", "up0", "up")
+            self.site.await_ready()
+
+    @lab.long
+    def test_link_loses_carrier(self):
+        self.lose_link("down")
+
+    def test_link_fails_silently(self):
+        self.lose_link("silent")
+
+    def restart(self, *command):
+        with self.long_connections() as check, self.interrupted(*command):
+            self.site.await_links(links("fab2"))
+            check()
+
+    def test_daemon_restarts(self):
+        self.restart("stop")
+
+    @lab.long
+    def test_daemon_is_killed(self):
+        self.restart("kill")
+
+    def test_routing_daemon_restarts(self):
+        self.restart("bgp", "stop")
+
+    @lab.long
+    def test_routing_daemon_is_killed(self):
+        self.restart("bgp", "kill")
+
+    @lab.long
+    def test_node_is_cut_off_from_the_underlay(self):
+        self.addCleanup(lab.ip, "underlay", "link set fab1 master br0")
+        with self.long_connections() as check:
+            lab.ip("underlay", "link set fab1 nomaster")
+            self.await_only("fab2")
+            check()
+            eventually(lambda: "NodeNotReady" in {each["reason"] for each in self.site.status("fab1")["conditions"]})
+            lab.ip("underlay", "link set fab1 master br0")
+            self.site.await_ready()
+
+    @lab.long
+    def test_single_node_loses_no_packet_when_its_daemon_restarts(self):
+        self.addCleanup(self.site.apply, nodes=NODES)
+        self.site.apply(nodes=["fab1"])
+        self.site.await_ready()
+        with self.long_connections() as check, self.no_loss(), self.interrupted("stop"):
+            eventually(lambda: self.site.status()["nodes"][0]["state"], "stopped")
+            check()
+            self.assert_spread("balancer", links("fab1"))
+
+
+@lab.long
+class Encrypted(Survival):
+    site_options = dict(name="gw-secret", mode="nat", encryption="required")
+
+    def setUp(self):
+        super().setUp()
+        lab.fabricctl("encryption status --wait")
+
+    def test_underlay_shows_no_payload(self):
+        capture = lab.STATE / "gateway.pcap"
+        options = ["-i", "fab1", "-U", "--immediate-mode", "-Z", "root", "-w", capture]
+        with lab.background("underlay", "tcpdump", *options, stderr=PIPE) as tcpdump:
+            self.assertIn("listening", tcpdump.stderr.readline())
+            self.assert_works(self.site.paths())
+            for path in self.site.paths() * PER_PATH:
+                with Connection(self.site.servers, path) as connection:
+                    connection.transfer(PAYLOAD * 1000)
+        self.assertGreater(capture.stat().st_size, 100_000)
+        self.assertFalse(PAYLOAD in capture.read_bytes())
+
+    def test_drain_loses_no_packet(self):
+        self.drain_and_undrain()
