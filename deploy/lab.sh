@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
-    bgp bgp/{config,daemons}; do
+    bgp bgp/{config,daemons,demo}; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
