@@ -12,11 +12,12 @@ from contextlib import suppress
 from random import Random
 
 from . import bulk, checks, guest, lab, machine, outside, wireguard
+from .bgp import BgpEvents, BgpTenant
 from .connections import Connection, LongConnections, outcome
 from .events import Events
 from .load import LATE_COPY_SECONDS, Load
 from .recorder import Recorder
-from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, Tenant
+from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, Tenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
 ROUND_SECONDS = 60
@@ -27,16 +28,17 @@ IDLE_SHARE_CHECKED = 0.2
 
 
 class Soak:
-    def __init__(self, seed, seconds, long):
-        self.random, self.seconds, self.long = Random(seed), seconds, long
+    def __init__(self, seed, seconds, long, bgp):
+        self.random, self.seconds, self.long, self.bgp = Random(seed), seconds, long, bgp
+        nat_tenant, events = (BgpTenant, BgpEvents) if bgp else (NatTenant, Events)
         domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
-        self.nat_tenants = [NatTenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
+        self.nat_tenants = [nat_tenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
         self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), GENEVE)]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths, long)
         self.connections = LongConnections(self.recorder, self.paths)
-        self.events = Events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
+        self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
         self.load_seconds = 0
 
     async def run(self):
@@ -58,7 +60,7 @@ class Soak:
     async def set_up(self):
         await lab.up()
         machine.write_served_files()
-        await lab.concurrently([outside.start(), guest.start_hypervisor()])
+        await lab.concurrently([outside.start(self.bgp), guest.start_hypervisor()])
         await lab.concurrently(tenant.start() for tenant in self.tenants)
         await lab.fabricctl(API_HOST, "encryption status --wait")
         wireguard.tune_all()
@@ -67,7 +69,7 @@ class Soak:
             for tenant in self.nat_tenants:
                 lab.sysctl(tenant.outside.name, {"ipv4/tcp_synack_retries": 0})
         await lab.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
-        await self.events.await_active(PREFERRED_NODE)
+        await self.events.await_active()
         await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
         await self.connections.reopen()
         # The first connections wait for SNAT ports, as a burst does. Their half-open entries must expire first.
@@ -108,8 +110,8 @@ async def works(path):
     return not error
 
 
-async def main(seed, seconds, long):
-    soak, errors = Soak(seed, seconds, long), []
+async def main(seed, seconds, long, bgp):
+    soak, errors = Soak(seed, seconds, long, bgp), []
     task = asyncio.create_task(soak.run())
     # A signal cancels only this task, so the clean-up always completes.
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
@@ -149,6 +151,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python3 -m soak", description=__doc__)
     help_text = "duration of the load, which always includes one round of events (default 60, with FABRIC_LONG 1800)"
     parser.add_argument("--seconds", type=int, default=1800 if long else 60, metavar="N", help=help_text)
+    parser.add_argument("--bgp", action="store_true", help="gateways use BGP, and one network uses EVPN")
     arguments = parser.parse_args()
     prepare_process()
-    sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments.seconds, long)))
+    sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments.seconds, long, arguments.bgp)))

@@ -30,9 +30,12 @@ BREAKING_EVENTS = {"replace_backend", "move_floating_ip", "power_off"}
 AFTERMATH_SECONDS = 60
 AFTERMATH_DROPS = {"stale_connection", "unrelated"}
 # A migrating guest is paused. Connections to a lost backend or a moved floating IP time out until they are reset.
+# A failed link loses packets until both its ends have noticed.
 PERMITTED_RETRANSMISSIONS = {
     "migrate": set(RETRANSMISSION_COUNTERS),
     "power_off": set(RETRANSMISSION_COUNTERS),
+    "lose_carrier": set(RETRANSMISSION_COUNTERS),
+    "lose_link_silently": set(RETRANSMISSION_COUNTERS),
     "replace_backend": {"TcpExtTCPTimeouts"},
     "move_floating_ip": {"TcpExtTCPTimeouts"},
 }

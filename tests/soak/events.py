@@ -105,6 +105,7 @@ class Events:
             self.recorder.log(f"  {guest.name} from {guest.host} to {destination}")
             cutover, known = await guest.migrate(destination)
             served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
+            served += guest.addresses
             self.recorder.excuse(partial(is_lost_in_cutover, guest, served, cutover - MARGIN, known + MARGIN))
         # This event permits `policy` drops anyway.
         await self.load.expect_rejection(tenant.client, tenant.outside.addresses)
@@ -129,9 +130,9 @@ class Events:
             await self.load.expect_user_data(tenant.client, tenant.user_data(tenant.client))
 
     async def drain_gateway(self):
-        for command, active in ("drain", outside.GATEWAY_NODES[1]), ("undrain", PREFERRED_NODE):
+        for command, ready in ("drain", outside.GATEWAY_NODES[1:]), ("undrain", outside.GATEWAY_NODES):
             await lab.fabricctl(API_HOST, f"node {command} {PREFERRED_NODE}")
-            await self.await_active(active)
+            await self.await_active(ready)
             await asyncio.sleep(DWELL)
             await self.connections.verify(lambda connection: connection.reader)
 
@@ -148,7 +149,7 @@ class Events:
             await lab.fabricctl(host, "status --wait")
             guests = [guest for tenant in self.tenants for guest in tenant.guests if guest.host == host]
             await self.excuse_health_checks([guest for guest in guests if guest.role in ("web", "bulk")])
-        await self.await_active(PREFERRED_NODE)
+        await self.await_active()
 
     async def excuse_health_checks(self, backends):
         """Ends interrupted health checks, whose retransmissions would count against this and later events."""
@@ -166,7 +167,7 @@ class Events:
         for connection in doomed:
             if connection.path.name == "external-lb":
                 connection.keep_alive()
-        await lab.concurrently(lab.ip(name, f"link set {PREFERRED_NODE} down") for name in ["underlay", "upstream"])
+        await lab.concurrently([lab.ip("underlay", f"link set {PREFERRED_NODE} down"), *self.unplug()])
         since = time.monotonic()
         recovered = since + RECOVERY_SECONDS
         self.recorder.excuse(partial(may_fail_in_outage, recovered))
@@ -184,7 +185,7 @@ class Events:
 
     async def power_on(self):
         await lab.lab_sh("start", PREFERRED_NODE)
-        await outside.plug_host(PREFERRED_NODE)
+        await self.plug()
         await lab.fabricctl(PREFERRED_NODE, "status --wait")
         await lab.fabricctl(API_HOST, "encryption status --wait")
         self.recorder.hosts.append(PREFERRED_NODE)
@@ -194,14 +195,23 @@ class Events:
                     del self.recorder.previous[guest]
                     await guest.boot()
             await tenant.await_backends()
-        await self.await_active(PREFERRED_NODE)
+        await self.await_active()
 
-    async def await_active(self, node):
+    def unplug(self):
+        return [lab.ip(outside.ROUTER, f"link set {PREFERRED_NODE} down")]
+
+    async def plug(self):
+        await outside.plug_host(PREFERRED_NODE)
+
+    async def await_active(self, ready=outside.GATEWAY_NODES):
+        await self.await_status(ready[0])
+
+    async def await_status(self, active):
         async def is_active():
             gateways = [await lab.query(API_HOST, f"get gateway {tenant.name}/out") for tenant in self.tenants]
-            return all(gateway["status"].get("active") == node for gateway in gateways)
+            return all(gateway["status"].get("active") == active for gateway in gateways)
 
-        await lab.eventually(f"{node} is the active gateway node", is_active)
+        await lab.eventually(f"the active gateway nodes are {active}", is_active)
 
 
 def movable_backends(tenant):

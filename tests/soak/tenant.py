@@ -146,10 +146,12 @@ class NatTenant(Tenant):
         self.floating, self.public, self.bulk_floating, self.bulk_public = (external(first + n) for n in range(9, 13))
         self.internal, self.bulk_internal = inner(BACK, 100), inner(BACK, 101)
 
+    def uplink(self):
+        return dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
+
     def gateway(self):
-        uplink = dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
         pool = [f"{self.pool[0]}/29", f"{self.pool[1]}/125"]
-        return dict(router="core", mode="nat", snatAddresses=self.snat, addressPool=pool, **uplink)
+        return dict(router="core", mode="nat", snatAddresses=self.snat, addressPool=pool, **self.uplink())
 
     def objects(self):
         yield from super().objects()
