@@ -53,9 +53,6 @@ class Gateway(Case):
         own = "10.1.0.10", "fd01::10"
         self.assert_works(dual_stack("hairpin", self.site.namespace("client"), BALANCER, own), flows=4)
 
-    def test_hairpin_from_a_routed_prefix(self):
-        self.assert_works(dual_stack("hairpin", self.site.namespace("routed"), FLOATING, ROUTED_WORKLOAD), flows=4)
-
     def test_gateway_node_is_a_client(self):
         own = "192.0.2.1", "2001:db8:a::1"
         for namespace, kind, arguments in [
@@ -68,16 +65,21 @@ class Gateway(Case):
         for addresses in FLOATING, BALANCER, ROUTED_WORKLOAD:
             self.assert_works(dual_stack("node", "fab1", addresses, own))
 
-    def test_unused_pool_address_is_dropped(self):
+    def assert_dropped(self, reason, client, addresses):
         def dropped():
-            rows = [row for node in NODES for row in lab.query("drops", node)]
-            return sum(row["packets"] for row in rows if row["reason"] == "no_translation")
+            return sum(row["packets"] for node in NODES for row in lab.query("drops", node) if row["reason"] == reason)
 
-        for path in dual_stack("unused", "remote", ["203.0.113.30", "2001:db8:e:1::30"], REMOTE):
+        for path in dual_stack(reason, client, addresses, [None, None]):
             before = dropped()
-            with path.connect(socket.SOCK_DGRAM) as client:
-                client.send(PAYLOAD)
+            with path.connect(socket.SOCK_DGRAM) as sock:
+                sock.send(PAYLOAD)
             eventually(lambda before=before: dropped() > before)
+
+    def test_unused_pool_address_is_dropped(self):
+        self.assert_dropped("no_translation", "remote", ["203.0.113.30", "2001:db8:e:1::30"])
+
+    def test_routed_source_is_dropped_when_it_returns_from_the_router(self):
+        self.assert_dropped("gateway_source", self.site.namespace("routed"), FLOATING)
 
     def test_large_transfers_and_fragments(self):
         data = Random(0).randbytes(1 << 20)

@@ -76,6 +76,7 @@ class Failures(Survival):
     def test_drain_loses_no_packet(self):
         self.drain_and_undrain()
 
+    @lab.long
     def test_node_is_added_and_removed(self):
         self.addCleanup(self.site.apply, nodes=NODES)
         with self.long_connections() as check:
@@ -110,6 +111,7 @@ class Failures(Survival):
     def test_link_loses_carrier(self):
         self.lose_link("down")
 
+    @lab.long
     def test_link_fails_silently(self):
         self.lose_link("silent")
 
@@ -125,6 +127,7 @@ class Failures(Survival):
     def test_daemon_is_killed(self):
         self.restart("kill")
 
+    @lab.long
     def test_routing_daemon_restarts(self):
         self.restart("bgp", "stop")
 
