@@ -116,6 +116,7 @@ class Trust(evpn.Case):
         self.assert_refused("wrong_vtep", web, as_virtual)
         self.assert_accepted(web, as_added * 2)
         evpn.add_endpoint(self.addCleanup, added)
+        self.assert_refused("wrong_vtep", web, as_added)
         lab.add_namespace(added.name)
         self.addCleanup(lab.delete_namespace, added.name)
         added.attach()

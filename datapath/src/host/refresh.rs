@@ -27,8 +27,7 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A flag in `Refresh::pending`, next to the event flags: the periodic check is due.
 const POLL_DUE: u8 = 8;
-/// Number of periodic checks between two lookups of all routes. No route event reports a learned path MTU or a replaced
-/// nexthop object.
+/// Number of periodic checks between two lookups of all routes. No event reports a learned path MTU.
 const REROUTE_TICKS: u32 = 10;
 
 /// Kernel events and timers that wait to be handled.

@@ -80,7 +80,7 @@ fn shared_sources(sharing: &Sharing, (vni, mac): (u32, [u8; 6]), peer: u32, tabl
     }
 }
 
-/// Adds the trusted VTEPs of the segments that use EVPN, and the addresses that their machines may use.
+/// Adds the trusted VTEPs of the segments that use EVPN, and which addresses their machines may use.
 fn external_prefixes(wanted: &Forwarding, tables: &mut Tables) {
     let owner = map::Neighbour {
         mac: EXTERNAL_OWNER,
@@ -88,6 +88,13 @@ fn external_prefixes(wanted: &Forwarding, tables: &mut Tables) {
     };
     for segment in wanted.networks.values() {
         let Some(stretch) = &segment.stretch else { continue };
+        for address in stretch.reserved.values().flatten() {
+            let key = prefix_key(segment.vni.get(), &(*address).into());
+            tables
+                .prefixes
+                .entry(key)
+                .or_insert(map::Neighbour { flags: 0, ..owner });
+        }
         for prefix in stretch.spec.accept.iter() {
             let key = prefix_key(segment.vni.get(), &prefix.net());
             tables.prefixes.entry(key).or_insert(owner);

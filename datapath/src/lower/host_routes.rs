@@ -37,7 +37,7 @@ pub(crate) struct Host<'a> {
 
 impl Host<'_> {
     pub(crate) fn lower(&self, mut routes: Vec<HostRoute>, nodes: &BTreeSet<IpAddr>) -> Tables {
-        // The tap of the ready routes vanishes with the daemon. The bridge of the standby routes has the same ones.
+        // The tap of the ready routes vanishes with the daemon. The standby device has the same ones.
         let is_transient = |link: &Link| link.mac == EXPORT_MAC && link.kind == Kind::Tun;
         routes.retain(|it| is_global(it) && !self.links.get(&it.ifindex).is_some_and(is_transient));
         routes.sort_by_key(|it| Reverse(it.metric));

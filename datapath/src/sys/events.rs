@@ -9,7 +9,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::TcHandle;
-use rtnetlink::sys::SocketAddr;
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket, protocols};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -18,7 +18,7 @@ use crate::error::Error;
 
 /// An interface, an address or a root qdisc was added, removed or changed.
 pub(crate) const LINKS: u8 = 1;
-/// A route or routing rule was added, removed or changed.
+/// A route, routing rule or nexthop object was added, removed or changed.
 pub(crate) const ROUTES: u8 = 2;
 /// A neighbour entry was added, removed or changed.
 pub(crate) const NEIGHBOURS: u8 = 4;
@@ -36,6 +36,8 @@ const GROUPS: [MulticastGroup; 9] = [
     MulticastGroup::Ipv4Route,
     MulticastGroup::Ipv6Route,
 ];
+
+const RTNLGRP_NEXTHOP: u32 = 32;
 
 /// A subscription to rtnetlink notifications, which ends on drop.
 #[derive(Debug)]
@@ -61,11 +63,12 @@ impl Events {
     /// an overflow cannot lose replies to requests.
     pub(crate) fn subscribe() -> Result<Self, Error> {
         let (connection, _, messages) = rtnetlink::new_multicast_connection(&GROUPS).map_err(connect_failed)?;
+        let nexthops = subscribe_to_nexthops().map_err(connect_failed)?;
         let happened = Arc::new(DirtyFlags {
             bits: AtomicU8::new(ALL),
             woken: Notify::new(),
         });
-        let listener = tokio::spawn(listen(connection, messages, Arc::clone(&happened)));
+        let listener = tokio::spawn(listen(connection, messages, nexthops, Arc::clone(&happened)));
         Ok(Self {
             dirty: happened,
             listener,
@@ -91,9 +94,18 @@ impl Events {
     }
 }
 
+/// It needs a socket of its own, because `rtnetlink` cannot decode these messages.
+fn subscribe_to_nexthops() -> std::io::Result<TokioSocket> {
+    let mut socket = TokioSocket::new(protocols::NETLINK_ROUTE)?;
+    socket.socket_mut().bind_auto()?;
+    socket.socket_mut().add_membership(RTNLGRP_NEXTHOP)?;
+    Ok(socket)
+}
+
 async fn listen(
     connection: impl Future<Output = ()>,
     mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
+    nexthops: TokioSocket,
     happened: Arc<DirtyFlags>,
 ) {
     let note = |bits| {
@@ -105,10 +117,16 @@ async fn listen(
             note(bits(&message.payload));
         }
     };
-    // The subscription ends as soon as either future does.
+    let follow_nexthops = async {
+        while nexthops.recv_from_full().await.is_ok() {
+            note(ROUTES);
+        }
+    };
+    // The subscription ends as soon as any future does.
     tokio::select! {
         () = connection => {}
         () = boil_down => {}
+        () = follow_nexthops => {}
     }
     note(ALL);
 }

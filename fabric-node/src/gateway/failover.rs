@@ -174,10 +174,10 @@ pub(crate) async fn drain(local: &LocalEndpoints, node: &str, drained: bool) -> 
     let warnings = kept
         .map(|it| {
             format!(
-                "{} stays active for Gateway {}/{}: no other node is ready",
-                it.active.as_deref().unwrap_or("no node"),
+                "Gateway {}/{} stays active on {}: no other node is ready",
                 it.domain,
-                it.gateway
+                it.gateway,
+                it.active.as_deref().unwrap_or("no node")
             )
         })
         .collect();

@@ -22,7 +22,7 @@ pub(super) fn of(spec: &Spec) -> Vec<&Selector> {
     }
 }
 
-/// The selectors of changed objects that match no endpoint after the changes.
+/// The selectors of changed objects that match no endpoint or external machine after the changes.
 #[must_use]
 pub fn unmatched<'a>(before: &Contents, changes: &'a [Change]) -> Vec<(&'a Object, &'a Selector)> {
     let changed = changes
@@ -45,11 +45,17 @@ pub fn unmatched<'a>(before: &Contents, changes: &'a [Change]) -> Vec<(&'a Objec
                 None
             }
         });
+        let given_networks = changes.iter().filter_map(|it| match &it.object.spec {
+            Spec::Network(spec) => Some(spec),
+            _ => None,
+        });
+        let networks = given_networks.chain(before.networks.values().map(|(spec, _)| spec));
         let mut seen = BTreeSet::new();
         let labels: BTreeSet<_> = given
             .chain(&before.endpoints)
             .filter(|(name, _)| seen.insert(*name))
             .map(|(_, it)| &it.labels)
+            .chain(networks.filter_map(|it| Some(&it.evpn.as_ref()?.labels)))
             .collect();
         let distinct = Vec::from_iter(BTreeSet::from_iter(selectors.iter().map(|(_, it)| *it)));
         let (index, mut is_matched) = (

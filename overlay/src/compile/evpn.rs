@@ -59,8 +59,22 @@ pub(super) fn add(
                 vteps.insert(machine.vtep);
             }
         }
-        let spec = spec.clone();
-        segment.stretch = Some(Arc::new(Stretch { spec, flood, vteps }));
+        let detached = admitted
+            .iter()
+            .filter(|(_, it)| it.vni == vni && !forwarding.stations.contains_key(&(vni, it.mac)));
+        let reserved = detached.map(|(name, it)| {
+            (
+                name.clone(),
+                Vec::from_iter(it.own_addresses().filter(|it| spec.accepts(*it))),
+            )
+        });
+        let (reserved, spec) = (reserved.filter(|(_, it)| !it.is_empty()).collect(), spec.clone());
+        segment.stretch = Some(Arc::new(Stretch {
+            spec,
+            flood,
+            vteps,
+            reserved,
+        }));
     }
 }
 

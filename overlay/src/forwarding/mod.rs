@@ -139,6 +139,8 @@ pub struct Stretch {
     pub flood: BTreeSet<Ipv4Addr>,
     /// The same, and those that have FDB entries.
     pub vteps: BTreeSet<Ipv4Addr>,
+    /// The accepted addresses of the endpoints that have no FDB entry. Machines may not use them either.
+    pub reserved: BTreeMap<EndpointName, Vec<IpAddr>>,
 }
 
 /// A distributed router. It has the same MAC and IP addresses on every host (anycast), so each packet is routed on its

@@ -125,6 +125,7 @@ fn unknown_field_hint(given: &str, nearest: Option<&str>, known: &[String]) -> S
             "within { }, put a list in brackets, such as [80, 443]".into()
         }
         Some(name) => format!("did you mean `{name}`?"),
+        None if known.is_empty() => "it takes no fields; write {}".into(),
         None => format!("the fields there are `{}`", known.join("`, `")),
     }
 }

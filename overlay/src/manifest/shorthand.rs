@@ -28,7 +28,8 @@ impl Content {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
             | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" => Self::Address,
-            "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "allowedAddresses" => Self::Prefix,
+            "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
+            | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
             | "in" | "out" => Self::Reference,
             _ => Self::Other,

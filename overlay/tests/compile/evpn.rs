@@ -58,6 +58,10 @@ fn only_trusted_vteps_and_free_accepted_addresses_are_compiled() {
     );
     let stretch = forwarding.networks.values().find_map(|it| it.stretch.as_ref()).unwrap();
     assert_eq!(
+        Vec::from_iter(stretch.reserved.values().flatten().map(ToString::to_string)),
+        ["10.0.0.6"]
+    );
+    assert_eq!(
         format!("{:?} {:?}", stretch.flood, stretch.vteps),
         "{192.0.2.201} {192.0.2.201, 192.0.2.202}"
     );

@@ -1,7 +1,8 @@
 //! The outcome of a program, and the TC actions.
 
 /// What becomes of a packet that is not dropped. No variant has a field: the compiler may read it for the others too, and the
-/// verifier refuses an uninitialised register.
+/// verifier refuses an uninitialised register. It is as wide as a `Reason`, so that a `Result` of both has no undefined bytes either.
+#[repr(u32)]
 pub enum Verdict {
     /// Goes on to the next program, then to where it was going.
     Pass,

@@ -40,7 +40,7 @@ fn inspect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     packet.linear(ETHERNET).ok().filter(|()| !packet.in_vlan())?;
     let frame = *packet.at::<Ethernet>(0).ok()?;
     if same(frame.source, mac_words(&EXPORT_MAC)) {
-        return (!group(frame.destination)).then(|| to_router(packet, frame.ether_type).map(|()| Verdict::Redirect));
+        return (!group(frame.destination)).then(|| to_router(packet, frame.ether_type));
     }
     if same(frame.destination, frame.source) {
         packet.set_mark(0);
@@ -73,8 +73,8 @@ fn inspect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
 }
 
 /// Sends the host's own packet by a learned route. Packets for the announced prefixes return from the router.
-#[inline(never)]
-fn to_router(packet: &mut Packet, ether_type: u16) -> Result<(), Reason> {
+#[inline(always)]
+fn to_router(packet: &mut Packet, ether_type: u16) -> Result<Verdict, Reason> {
     let v4 = ether_type == ether::IPV4;
     let destination = if v4 {
         packet.linear(ETHERNET + size_of::<Ipv4>())?;

@@ -2,18 +2,21 @@
 
 use core::ptr;
 
-use datapath_common::bgp::{BgpNode, EXPORT_MAC, HOPS_MAX, LearnedRoute};
+use datapath_common::bgp::{BgpNode, EXPORT_MAC, HOPS_MAX, LearnedHop, LearnedRoute};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::{EXIT_LEARNED, GATEWAY_BGP, Gateway, HOST_ROUTE_ANNOUNCED, NODES_MAX};
 use datapath_common::{Address, HERE, Reason};
 
 use super::transit::{self, host_route, is_node, trie_key};
 use crate::base::maps::{BGP_NODES, LEARNED_ROUTES, PEERS, RETURN_NODES};
+use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::base::{address, entry};
 use crate::conntrack::flow;
 use crate::output::kernel;
 use crate::parse::transport;
+
+const NO_NODE: u32 = u32::MAX;
 
 /// The state of the node with a tunnel address; zero stands for this host.
 #[inline(always)]
@@ -27,10 +30,15 @@ pub fn node(address: &Address) -> BgpNode {
 /// Returns the peer number of the node for an outbound packet, and lowers the flow's MTU to that node's.
 #[inline(always)]
 pub fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
+    let (hash, arrives_from) = (transport::entropy(walk).hash(), return_node(walk));
     let mut best = 0;
     for position in 0..NODES_MAX {
-        // SAFETY: the context is borrowed exclusively.
-        best = best.max(unsafe { rank_node(walk, gateway.nodes[position]) });
+        best = best.max(rank_node(
+            gateway.nodes[position],
+            walk.ip.v4().into(),
+            hash,
+            arrives_from,
+        ));
     }
     if let mtu @ 1.. = best as u16 {
         walk.flow.mtu = walk.flow.mtu.min(mtu.into());
@@ -40,33 +48,28 @@ pub fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
 
 /// Ranks a node for a packet by its level, then by whether the connection arrives through it, and then by rendezvous hashing.
 /// The low 32 bits are its peer number and MTU. It is a global function, so the verifier checks it only once.
-///
-/// # Safety
-/// `walk` is null or not in use elsewhere.
 #[inline(never)]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn rank_node(walk: *mut Walk, peer: u32) -> u64 {
-    // SAFETY: the caller guarantees it.
-    let (Some(walk), Some(tunnel)) = (unsafe { walk.as_ref() }, PEERS.get(peer)) else {
-        return 0;
-    };
+extern "C" fn rank_node(peer: u32, v4: u32, flow_hash: u32, arrives_from: u32) -> u64 {
     // The entry of `HERE` is all zero.
+    let Some(tunnel) = PEERS.get(peer) else { return 0 };
     let state = node(&tunnel.remote);
-    let level = if walk.ip.v4() { state.levels[1] } else { state.levels[0] };
-    let hash = transport::entropy(walk).with(Entropy::new().with(peer.into()).hash().into());
+    let level = if v4 != 0 { state.levels[1] } else { state.levels[0] };
+    let hash = Entropy::new().with(peer.into()).with(flow_hash.into()).with(0).hash();
     u64::from(level) << 60
-        | u64::from(return_node(walk) == Some(peer)) << 59
-        | u64::from(hash.hash() >> 5 | 1) << 32
+        | u64::from(peer == arrives_from) << 59
+        | u64::from(hash >> 5 | 1) << 32
         | u64::from(peer) << 16
         | u64::from(state.mtu)
 }
 
-#[inline(always)]
-fn return_node(walk: &Walk) -> Option<u32> {
+/// The peer number of the node through which the connection arrives, or `NO_NODE`.
+#[inline(never)]
+fn return_node(walk: &Walk) -> u32 {
     // SAFETY: one word of the kernel's entry. If it has been recycled, one packet takes another node.
     RETURN_NODES
         .get_ptr(&walk.tuple)
-        .map(|it| unsafe { ptr::read_volatile(it) })
+        .map_or(NO_NODE, |it| unsafe { ptr::read_volatile(it) })
 }
 
 /// Makes the replies of a connection from outside leave through the node that received this packet. That node learns the
@@ -74,7 +77,7 @@ fn return_node(walk: &Walk) -> Option<u32> {
 #[inline(never)]
 pub fn remember_node(walk: &mut Walk) {
     let uses_bgp = entry::gateway(walk.source_vni).is_some_and(|it| it.flags & GATEWAY_BGP != 0);
-    if uses_bgp && return_node(walk) != Some(walk.arrival.host) {
+    if uses_bgp && return_node(walk) != walk.arrival.host {
         let _ = RETURN_NODES.insert(&walk.tuple, &walk.arrival.host, 0);
         flow::forget_both(walk);
     }
@@ -107,17 +110,22 @@ pub fn exit(walk: &mut Walk) -> Result<(), Reason> {
 }
 
 /// Redirects the packet to a next hop. The route is looked up for each packet, so cached flows follow its changes.
-#[inline(never)]
-pub fn send(destination: &Address, v4: bool, entropy: Entropy) -> Result<(), Reason> {
-    let route = learned(destination, v4).ok_or(Reason::NoGateway)?;
-    // The verifier derives no bounds from a remainder.
-    let hop = &route.hops[core::hint::black_box(entropy.hop(route.count)) as usize % HOPS_MAX];
+#[inline(always)]
+pub fn send(destination: &Address, v4: bool, entropy: Entropy) -> Result<Verdict, Reason> {
+    let hop = next_hop(destination, v4, entropy).ok_or(Reason::NoGateway)?;
     let router = if address::same(&hop.address, &[0; 16]) {
         destination
     } else {
         &hop.address
     };
-    kernel::redirect_neighbour(hop.ifindex, router, address::pretends(router)).map(drop)
+    kernel::redirect_neighbour(hop.ifindex, router, address::pretends(router))
+}
+
+#[inline(never)]
+fn next_hop(destination: &Address, v4: bool, entropy: Entropy) -> Option<&'static LearnedHop> {
+    let route = learned(destination, v4)?;
+    // The verifier derives no bounds from a remainder.
+    Some(&route.hops[core::hint::black_box(entropy.hop(route.count)) as usize % HOPS_MAX])
 }
 
 #[inline(never)]

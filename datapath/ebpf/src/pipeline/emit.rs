@@ -136,9 +136,7 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
             let route = transit::host_route(&flow.actions.destination, walk.ip.v4()).ok_or(Reason::Unroutable)?;
             kernel::redirect_neighbour(flow.target, &route.next_hop, address::pretends(&route.next_hop))
         }
-        EXIT_LEARNED => {
-            bgp::send(&flow.actions.destination, walk.ip.v4(), transport::entropy(walk)).map(|()| Verdict::Redirect)
-        }
+        EXIT_LEARNED => bgp::send(&flow.actions.destination, walk.ip.v4(), transport::entropy(walk)),
         _ => kernel::redirect(flow.target),
     }
 }

@@ -8,21 +8,23 @@ use std::net::Ipv4Addr;
 use datapath_common::bgp::EXPORT_MAC;
 use ipnet::IpNet;
 use membership::id::NodeId;
-use rtnetlink::LinkUnspec;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType};
+use rtnetlink::{LinkUnspec, LinkVeth};
 
 use crate::error::Error;
-use crate::sys::devices::{bridge, create_tap};
+use crate::sys::devices::create_tap;
 use crate::sys::host_routes::MAIN_TABLE;
 use crate::sys::links::ALIAS;
 use crate::sys::netlink::{Link, Netlink};
 
 /// A tap that vanishes with the daemon. It has the prefixes that this node should attract traffic for.
 const READY: &str = "fabready";
-/// A bridge without ports, which outlives the daemon. It has all prefixes, as a last resort.
+/// A veth, which outlives the daemon. It has all prefixes, as a last resort.
 pub(crate) const STANDBY: &str = "fabstandby";
+/// It only provides a carrier, without which the routes may be ignored.
+const STANDBY_PEER: &str = "fabstandbypeer";
 const READY_METRIC: u32 = 4000;
 const STANDBY_METRIC: u32 = 4001;
 const ROUTE_PROTOCOL: u8 = 77;
@@ -109,8 +111,18 @@ impl Exporter {
     async fn devices(&mut self, netlink: &Netlink) -> Result<(u32, u32), Error> {
         let standby = match netlink.link_named(STANDBY).await? {
             Some(link) => link,
-            None => netlink.create_link(STANDBY, bridge(STANDBY, EXPORT_MAC)).await?,
+            None => {
+                netlink
+                    .create_link(STANDBY, LinkVeth::new(STANDBY, STANDBY_PEER).build())
+                    .await?
+            }
         };
+        if !standby.carrier {
+            let peer = netlink.existing_link(STANDBY_PEER).await?;
+            netlink.disable_host_stack(&peer, peer.mtu).await?;
+            netlink.set_alias(&peer, &self.alias).await?;
+            netlink.up(&peer).await?;
+        }
         if self.tap.is_none() || netlink.link_named(READY).await?.is_none() {
             self.tap = Some(create_tap(READY, false)?);
         }

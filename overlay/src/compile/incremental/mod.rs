@@ -15,6 +15,7 @@ mod part;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use membership::id::NodeId;
 
@@ -117,6 +118,17 @@ impl IncrementalState {
             stations.extend(self.secondary.remove(name).into_iter().flatten().map(|at| (at, None)));
             self.forwarding.ports.remove(name);
             self.forwarding.edge.members.remove(name);
+        }
+        for (network, segment) in &mut self.forwarding.networks {
+            if let Some((stretch, new)) = segment
+                .stretch
+                .as_mut()
+                .zip(compiled.networks[network].stretch.as_ref())
+            {
+                let reserved = &mut Arc::make_mut(stretch).reserved;
+                reserved.retain(|name, _| !part.names.contains(name));
+                reserved.extend(new.reserved.clone());
+            }
         }
         self.forwarding.ports.extend(compiled.ports);
         self.forwarding.edge.members.extend(compiled.edge.members);

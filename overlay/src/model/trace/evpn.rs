@@ -15,6 +15,9 @@ impl Tracer {
         let Some((segment, stretch)) = segment.and_then(|it| Some((it, it.stretch.as_ref()?))) else {
             return false;
         };
+        if stretch.reserved.values().flatten().any(|it| *it == address) {
+            return false;
+        }
         let accepted = stretch.spec.accept.iter().filter(|it| it.contains(address));
         let held = self.workload(address, Some(segment.vni)).and_then(|it| {
             let prefixes = it.station.prefixes.iter().map(|it| (it, it.prefix_len()));
