@@ -45,7 +45,7 @@ select_stages() {
     # The doc tests need cargo's lock, which clippy takes later.
     local -a all=("${EARLY_LINTS[@]}" doc)
     while read -r name flag; do
-        [[ $name == scenarios ]] || all+=("$name")
+        [[ $name == scenarios || $name == datapath/wire && -z ${FABRIC_LONG:-} ]] || all+=("$name")
         suites[$name]=$flag
     done < <(list_suites)
     ((${#suites[@]})) || die "cargo lists no test suite"

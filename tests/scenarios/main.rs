@@ -40,9 +40,6 @@ use fabric_tests::scenario::tiered;
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
     ("failure", failure::main),
-    ("fleet", fleet::main),
-    ("upkeep", upkeep::main),
-    ("store", store::main),
     ("continuity", services::continuity),
     ("translation", services::translation),
     ("encryption", services::encryption),
@@ -55,15 +52,11 @@ const PARALLEL: &[Scenario] = &[
     ("mobility", workloads::mobility),
     ("appliances", workloads::appliances),
     ("history", history::main),
-    ("kills", kills::main),
-    ("churn", churn::main),
     ("admission", admission::main),
     ("compatibility", compatibility::main),
     ("functions", functions::main),
     ("hostile", hostile::main),
-    ("hosts", hosts::main),
     ("isolation", isolation::main),
-    ("moved", moved::main),
     ("operator", operator::main),
     ("paths", paths::main),
     ("preflight", preflight::main),
@@ -72,6 +65,17 @@ const PARALLEL: &[Scenario] = &[
     ("traffic", traffic::main),
     ("underlay6", underlay6::main),
     ("upgrade", upgrade::main),
+];
+
+/// Further ones that only `--long` runs.
+const LONG_PARALLEL: &[Scenario] = &[
+    ("fleet", fleet::main),
+    ("upkeep", upkeep::main),
+    ("store", store::main),
+    ("hosts", hosts::main),
+    ("moved", moved::main),
+    ("kills", kills::main),
+    ("churn", churn::main),
 ];
 
 /// Scenarios that saturate the CPUs or count retransmissions, and so run alone.
@@ -85,5 +89,6 @@ const EXCLUSIVE: &[Scenario] = &[
 const LONG: &[Scenario] = &[("endurance", endurance::main), ("redeploy", redeploy::main)];
 
 fn main() -> ExitCode {
-    runner::run(PARALLEL, &[EXCLUSIVE, tiered(&[], LONG)].concat())
+    let parallel = [tiered(&[], LONG_PARALLEL), PARALLEL].concat();
+    runner::run(&parallel, &[EXCLUSIVE, tiered(&[], LONG)].concat())
 }
