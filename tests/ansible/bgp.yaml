@@ -7,7 +7,7 @@ name: front
 spec:
   subnets: [10.1.0.0/24, "fd01::/64"]
   vni: 4711
-  evpn: { vteps: [192.0.2.4/32], accept: [10.1.0.128/25] }
+  evpn: { vteps: [192.0.2.4], accept: [10.1.0.128/25] }
 ---
 { kind: Router, domain: shop, name: core, spec: { networks: [front] } }
 ---
