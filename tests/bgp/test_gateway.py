@@ -259,7 +259,7 @@ class Gateway(Case):
         def devices(node):
             return {link["ifname"] for link in json.loads(lab.run(node, "ip", "-j", "link"))} & names
 
-        names = {"fabready", "fabstandby"}
+        names = {"fabready", "fabstandby", "fabstandbypeer"}
         self.assertEqual([devices(host) for host in lab.HOSTS], [names, names, set()])
         self.addCleanup(self.site.apply)
         for objects in "loadbalancer web", "floatingip ipv4 ipv6", "gateway out":
