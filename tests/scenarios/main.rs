@@ -89,6 +89,6 @@ const EXCLUSIVE: &[Scenario] = &[
 const LONG: &[Scenario] = &[("endurance", endurance::main), ("redeploy", redeploy::main)];
 
 fn main() -> ExitCode {
-    let parallel = [tiered(&[], LONG_PARALLEL), PARALLEL].concat();
+    let parallel = [tiered(&[][..], LONG_PARALLEL), PARALLEL].concat();
     runner::run(&parallel, &[EXCLUSIVE, tiered(&[], LONG)].concat())
 }
