@@ -89,6 +89,10 @@ wiped_first_host() {
     unreachable 1 play remove -e fabric_remove=Host1.example.com
     play site --limit Host1.example.com
     reports 1 status '.peers.live == 2 and .peers.dead == 0'
+    # The new node has replaced the removed anchor, and so would go first.
+    reports 2 status '(.cluster.anchors | length) == 3'
+    eventually 2 'fabricctl anchor remove host1'
+    reports 1 status '(.cluster.anchors | length) == 2'
     play site
     [[ $(grep -o 'item=Host.' "$work/output" | xargs) == 'item=Host2 item=Host3 item=Host1' ]] || fail "the anchors did not go first"
     expect 2 'fabricctl anchor add host1'
