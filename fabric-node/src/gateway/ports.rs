@@ -183,16 +183,44 @@ impl<'a> DomainPorts<'a> {
         if staged.is_empty() {
             return Ok(true);
         }
-        let nodes = self.active_nodes(domain);
-        if nodes.is_empty() {
+        let (nodes, bgp_nodes) = (self.active_nodes(domain), self.ready_bgp_nodes(domain));
+        if nodes.is_empty() && bgp_nodes.is_empty() {
             return Ok(true);
         }
         let marks = self.publish(domain, staged).await?;
-        let confirmed = rpc::confirm(&self.local.context, &marks, &nodes, Instant::now() + REST).await;
-        Ok(confirmed.hosts.len() == nodes.len())
+        let confirm = |nodes| rpc::confirm(&self.local.context, &marks, nodes, Instant::now() + REST);
+        let (active, ready) = tokio::join!(confirm(&nodes), confirm(&bgp_nodes));
+        // With BGP, the routers avoid a node whose daemon is down.
+        Ok(active.hosts.len() == nodes.len() && ready.pending.is_empty())
     }
 
-    /// The other hosts that are the active nodes of the domain's gateways.
+    /// The other hosts that the routers may choose for the domain's gateways with BGP.
+    fn ready_bgp_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
+        let content = self.local.context.reconcile.directory.read();
+        let gateways = content
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|it| it.edge.gateways.values());
+        let nodes = gateways
+            .filter(|it| it.spec.bgp.is_some())
+            .flat_map(|it| it.nodes.iter().flatten());
+        let ready = nodes.filter_map(|node| match node {
+            Location::Host(host)
+                if content
+                    .bgp
+                    .nodes
+                    .get(node)
+                    .is_none_or(|states| states.iter().any(|it| it.forwards())) =>
+            {
+                Some(*host)
+            }
+            _ => None,
+        });
+        ready.collect()
+    }
+
+    /// The other hosts that are the active nodes of the domain's gateways without BGP.
     fn active_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
         let content = self.local.context.reconcile.directory.read();
         let gateways = content
@@ -200,7 +228,7 @@ impl<'a> DomainPorts<'a> {
             .get(domain)
             .into_iter()
             .flat_map(|it| it.edge.gateways.values());
-        let active = gateways.filter_map(|gateway| {
+        let active = gateways.filter(|it| it.spec.bgp.is_none()).filter_map(|gateway| {
             let position = content
                 .uplinks
                 .get(&gateway.failover_group())

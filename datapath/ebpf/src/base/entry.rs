@@ -9,6 +9,7 @@
 //! Copies lie in a map of each CPU, one of a kind, and stand until the next of the kind is asked for.
 
 use core::ptr::{self, NonNull};
+use datapath_common::bgp::BgpNode;
 use datapath_common::gateway::{Gateway, OnLink, Uplink};
 use datapath_common::nat::{
     BlockKey, Choice, HostShare, NatKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
@@ -23,7 +24,7 @@ use datapath_common::{
 };
 
 use super::maps::{
-    BACKENDS, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, HOST_SHARES, NEIGHBOURS, ON_LINK,
+    BACKENDS, BGP_NODES, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, HOST_SHARES, NEIGHBOURS, ON_LINK,
     PORT_BLOCKS, PORT_OWNERS, PORTS, PUNT_RULES, SEARCH_HOSTS, SEGMENTS, SERVICES, STATION_CHOICES, STATIONS,
     STEP_BINDINGS, TIME_WAIT, UPLINKS, VTEPS,
 };
@@ -245,4 +246,13 @@ pub fn segment_zone(vni: u32) -> Option<u32> {
     SEGMENTS
         .get_ptr(&vni)
         .map(|it| unsafe { ptr::read_volatile(&raw const (*it).zone) })
+}
+
+/// The state of the BGP gateway node with a tunnel address; zero stands for this host.
+#[inline(always)]
+pub fn bgp_node(address: &Address) -> BgpNode {
+    // SAFETY: one word of the kernel's entry. If it has been recycled, one flow takes another node.
+    BGP_NODES
+        .get_ptr(address)
+        .map_or(BgpNode::ZERO, |it| unsafe { ptr::read_volatile(it) })
 }

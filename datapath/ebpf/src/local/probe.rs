@@ -19,7 +19,6 @@ use crate::base::maps::{ENCRYPTED_PROBES, PROBERS, PROBES, READINESS};
 use crate::base::owner::group;
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
-use crate::nat::bgp;
 use crate::output::encap::{DONT_FRAGMENT, TTL};
 use crate::output::{device, kernel, trace};
 use crate::parse::outer::Outer;
@@ -101,7 +100,7 @@ fn reply(header: &mut ProbeHeader, host: u32) -> Result<(), Reason> {
     }
     note_readiness(header.nonce, &[0; 16], 0);
     let readiness = match u64::from_be(header.nonce) {
-        BGP_UPLINK => bgp::node(&[0; 16]).to_word(),
+        BGP_UPLINK => entry::bgp_node(&[0; 16]).to_word(),
         id => entry::uplink(id).map_or(0, |uplink| uplink.readiness),
     };
     header.sequence = readiness.to_be();

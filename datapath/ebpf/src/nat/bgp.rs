@@ -2,13 +2,13 @@
 
 use core::ptr;
 
-use datapath_common::bgp::{BgpNode, EXPORT_MAC, HOPS_MAX, LearnedHop, LearnedRoute};
+use datapath_common::bgp::{EXPORT_MAC, HOPS_MAX, LearnedHop, LearnedRoute};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::{EXIT_LEARNED, GATEWAY_BGP, Gateway, HOST_ROUTE_ANNOUNCED, NODES_MAX};
 use datapath_common::{Address, HERE, Reason};
 
 use super::transit::{self, host_route, is_node, trie_key};
-use crate::base::maps::{BGP_NODES, LEARNED_ROUTES, PEERS, RETURN_NODES};
+use crate::base::maps::{LEARNED_ROUTES, PEERS, RETURN_NODES};
 use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::base::{address, entry};
@@ -17,15 +17,6 @@ use crate::output::kernel;
 use crate::parse::transport;
 
 const NO_NODE: u32 = u32::MAX;
-
-/// The state of the node with a tunnel address; zero stands for this host.
-#[inline(always)]
-pub fn node(address: &Address) -> BgpNode {
-    // SAFETY: one word of the kernel's entry. If it has been recycled, one flow takes another node.
-    BGP_NODES
-        .get_ptr(address)
-        .map_or(BgpNode::ZERO, |it| unsafe { ptr::read_volatile(it) })
-}
 
 /// Returns the peer number of the node for an outbound packet, and lowers the flow's MTU to that node's.
 #[inline(always)]
@@ -53,7 +44,7 @@ pub fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
 extern "C" fn rank_node(peer: u32, v4: u32, flow_hash: u32, arrives_from: u32) -> u64 {
     // The entry of `HERE` is all zero.
     let Some(tunnel) = PEERS.get(peer) else { return 0 };
-    let state = node(&tunnel.remote);
+    let state = entry::bgp_node(&tunnel.remote);
     let level = if v4 != 0 { state.levels[1] } else { state.levels[0] };
     let hash = Entropy::new().with(peer.into()).with(flow_hash.into()).with(0).hash();
     u64::from(level) << 60

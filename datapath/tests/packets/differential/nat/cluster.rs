@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use aya::maps::MapData;
 use aya::maps::lpm_trie::{Key, LpmTrie};
+use aya::maps::{HashMap, MapData};
 use datapath::{Config, Interface, MapWriter};
 use datapath_common::gateway::{HOST_ROUTE_NODE, HostRoute, Uplink};
 use datapath_common::nat::{Choice, Translation};
@@ -176,7 +176,12 @@ impl Cluster {
             false,
         );
         for _ in 0..6 {
-            let (harness, _) = &self.hosts[host];
+            let (harness, _) = &mut self.hosts[host];
+            if hook == "from_outside" {
+                // The loopback stands for either kind of interface.
+                let mut ports = HashMap::<_, u32, Port>::try_from(harness.map("PORTS")).unwrap();
+                let _ = ports.remove(&LOOPBACK);
+            }
             harness.clear_trace();
             frame = harness.run(hook, &frame, Context::default()).unwrap().1;
             let trace = harness.trace();
