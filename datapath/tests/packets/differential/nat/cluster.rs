@@ -128,7 +128,7 @@ impl Cluster {
 
     pub(super) fn remembered_choices(&mut self) -> usize {
         let count = |(harness, _): &mut (Harness, _)| {
-            let map = aya::maps::HashMap::<_, ConnectionKey, Choice>::try_from(harness.map("CHOICES"));
+            let map = HashMap::<_, ConnectionKey, Choice>::try_from(harness.map("CHOICES"));
             map.unwrap().keys().count()
         };
         self.hosts.iter_mut().map(count).sum()
