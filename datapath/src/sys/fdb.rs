@@ -71,7 +71,8 @@ impl Netlink {
     }
 }
 
-/// FRR announces no permanent or sticky FDB entry as movable, and the kernel collects neighbours that are not permanent.
+/// FDB entries are static: FRR ignores permanent ones, and sticky ones cannot migrate. Neighbours are permanent, because the
+/// kernel garbage-collects others.
 fn message(entry: StaticEntry) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
     let header = &mut message.header;
