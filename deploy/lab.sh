@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
-    bgp bgp/{config,daemons,demo}; do
+    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,servers,demo}; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -36,6 +36,11 @@ usage: lab.sh [--id LAB] COMMAND
   bgp link HOST up0|up1 down|silent|up    fail a link to the router, with or without loss of carrier, or repair it
   bgp machine [--mac-only] NAME switch1|switch2 VNI ADDRESS/LENGTH…
                                           add a machine behind a switch; --mac-only: the switch announces no IP address
+  kubernetes                              apply a Deployment, a Service and a NetworkPolicy, and use them from outside Kubernetes;
+                                          uses the lab if it is up, otherwise a temporary one; needs micromamba
+  kubernetes up                           start Kubernetes with the nodes fab1 and fab2; makes a lab if none is up
+  kubernetes kubectl ARGUMENT…            run kubectl, as admin; the only image is localhost/busybox:lab
+  kubernetes stop|kill|start NODE         SIGTERM, SIGKILL or start its fabric-kube controller
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -59,6 +64,10 @@ need_binaries() {
     [[ -x $1/fabric-node && -x $1/fabricctl ]] || die "there is no fabric-node and fabricctl in '$1'"
 }
 
+cargo_release() {
+    cargo build --manifest-path "$repo/Cargo.toml" --release --locked "$@"
+}
+
 # Prints the folder of the binaries.
 build() {
     local target=${CARGO_TARGET_DIR:-$repo/target}
@@ -70,9 +79,7 @@ build() {
     "$repo/deploy/setup.sh" >&2
     use_toolchain
     say "building fabric-node and fabricctl (the first time some twelve minutes on two cores)"
-    quietly "$(state)/build.log" cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p fabric-node \
-        --bin fabric-node --bin fabricctl ||
-        die "the build failed"
+    quietly "$(state)/build.log" cargo_release -p fabric-node --bin fabric-node --bin fabricctl || die "the build failed"
     printf '%s/release\n' "$target"
 }
 
@@ -159,6 +166,7 @@ lab_down() {
     stop_nginx
     stop_servers '*'
     end_all_routing
+    remove_kubernetes
     while read -r host; do
         end_daemon "$host" KILL
     done < <(hosts)
@@ -248,7 +256,7 @@ main() {
     command=$1
     shift
     case $command in
-        up | vm | openstack | bgp) ;;
+        up | vm | openstack | bgp | kubernetes) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

@@ -14,6 +14,8 @@ readonly CARGO_DENY=0.20.2
 readonly CARGO_DEB=3.8.0
 readonly NETAVARK=1.17.2
 readonly PODMAN=5.8.2
+readonly KUBERNETES=1.34.3
+readonly CNI_PLUGINS=1.3.0
 
 usage() {
     cat <<'USAGE'
@@ -25,6 +27,8 @@ usage: setup.sh [--for GROUP]…
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
+  kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
+           Kubernetes and the CNI plugins from conda-forge. Needs micromamba on the path
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
@@ -51,6 +55,7 @@ readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
 readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core uwsgi-core uwsgi-plugin-python3)
+readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
@@ -172,6 +177,18 @@ install_netavark() {
     fi
 }
 
+# Debian 12 has no kubelet or API server.
+install_kubernetes() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/kubernetes versions="kubernetes=$KUBERNETES cni-plugins=$CNI_PLUGINS"
+    [[ $(cat "$prefix/versions" 2>/dev/null) != "$versions" ]] || return 0
+    command -v micromamba >/dev/null || die "Kubernetes is installed from conda-forge: put micromamba on the path, and run this again"
+    say "installing Kubernetes $KUBERNETES and the CNI plugins $CNI_PLUGINS from conda-forge in $prefix"
+    rm -rf "$prefix"
+    quietly "$log" retry 3 micromamba create -y -p "$prefix" --override-channels -c conda-forge \
+        "kubernetes=$KUBERNETES" "cni-plugins=$CNI_PLUGINS" || die "Kubernetes cannot be installed"
+    echo "$versions" >"$prefix/versions"
+}
+
 # It is only unpacked: installed, it would reconfigure this machine at the next boot.
 unpack_cloud_init() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/cloud-init
@@ -201,11 +218,11 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | bgp | runtimes | package | ansible | bench) groups[$2]=1 ;;
+                    lab | vm | bgp | runtimes | kubernetes | package | ansible | bench) groups[$2]=1 ;;
                     libvirt | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, libvirt, nics, runtimes, openstack, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, libvirt, nics, runtimes, openstack, kubernetes, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -236,6 +253,11 @@ main() {
         packages+=("${RUNTIMES[@]}")
         mask_units containerd containerd.service
     fi
+    if [[ -n ${groups[kubernetes]:-} ]]; then
+        packages+=("${KUBE[@]}")
+        mask_units containerd containerd.service
+        mask_units etcd-server etcd.service
+    fi
     if [[ -n ${groups[bgp]:-} ]]; then
         packages+=("${BGP[@]}")
         mask_units frr frr.service
@@ -257,6 +279,7 @@ main() {
     [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
     [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Keystone and Tempest"
     [[ -z ${groups[runtimes]:-} ]] || install_netavark
+    [[ -z ${groups[kubernetes]:-} ]] || install_kubernetes
     [[ -z ${groups[vm]:-} ]] || fetch_package_lists
     if [[ -n ${groups[tests]:-} ]]; then
         install_lints

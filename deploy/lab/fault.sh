@@ -167,6 +167,7 @@ host_stop() {
 
 host_off() {
     exists "$1" || die "$1 is off already"
+    ! is_kube_node "$1" || die "the lab cannot power off a Kubernetes node; use kill, stop or cut"
     end_daemon "$1" KILL
     end_routing "$1" KILL
     ip -n "$(namespace underlay)" link delete "$1" 2>/dev/null || true

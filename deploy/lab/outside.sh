@@ -77,6 +77,13 @@ fetches() {
     [[ $(in_workload "$1" curl -q -fs --noproxy '*' --max-time 1 "$2") == "$3" ]]
 }
 
+# connection_times_out NAME ADDRESS
+connection_times_out() {
+    local status=0 timed_out=28
+    in_workload "$1" curl -q -s --noproxy '*' --connect-timeout 3 "http://$2" || status=$?
+    ((status == timed_out))
+}
+
 show_page() {
     check "$1 fetches $2: \"$3\"" -- within 30 fetches "$@"
 }

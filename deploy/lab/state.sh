@@ -6,6 +6,7 @@
 #   list.json   answer of `list -o json`                      fabK/      config.toml data/ bpf/ api.sock log pid bin
 #   nginx/NAME/ a web server of the demo: nginx.conf log pid
 #   routing/NAME/ a routing daemon: frr.conf or bird.conf, PROGRAM/log, PROGRAM/pid
+#   kubernetes/ kubeconfigs; NAME/log and NAME/pid of each server, controller and node
 #
 # shellcheck disable=SC2154 # lab_id is set by lab.sh
 

@@ -29,7 +29,7 @@ openstack_demo() {
     echo "Red deletes its rule:"
     rule=$(openstack_cli --os-cloud red security group rule list web --ingress -f value -c ID)
     shown_as red security group rule delete "$rule"
-    vm_expect "outside no longer reaches red's guest" connection_times_out "${floating_ip[red]}"
+    vm_expect "outside no longer reaches red's guest" connection_times_out outside "${floating_ip[red]}"
     vm_expect "it still reaches blue's guest" serves_instance_id blue
 }
 
@@ -105,10 +105,4 @@ guest_booted() {
 
 serves_instance_id() {
     fetches outside "http://${floating_ip[$1]}" "${DEMO_INSTANCE[$1]}"
-}
-
-connection_times_out() {
-    local status=0 timed_out=28
-    in_workload outside curl -q -s --noproxy '*' --connect-timeout 3 "http://$1" || status=$?
-    ((status == timed_out))
 }
