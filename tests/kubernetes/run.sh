@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Tests fabric-kube with a real API server, kubelets and containerd, in a lab of its own. Needs root.
+# usage: run.sh [UNITTEST-ARGUMENT…], such as -k node_port. With FABRIC_LAB=ID it uses that running lab instead.
+set -euo pipefail
+
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+lab() { "$here/../../deploy/lab.sh" --id "$FABRIC_LAB" "$@"; }
+
+if [[ -z ${FABRIC_LAB:-} ]]; then
+    export FABRIC_LAB=t$$-kube FABRIC_TMPFS=1
+    lab kubernetes up
+    trap 'lab down' EXIT
+fi
+# The runner and the module `lab` are shared with tests/bgp.
+python3 -B "$here/../bgp/main.py" --start-directory "$here" "$@"

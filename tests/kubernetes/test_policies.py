@@ -1,0 +1,131 @@
+"""NetworkPolicies at the start of a pod, towards machines outside Kubernetes, and beside Fabric's own policies."""
+
+import fcntl
+import socket
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import cluster
+import lab
+from cluster import DOMAIN, NODES, Case, Pod, guest, ip_blocks, office, outside, selecting
+from lab import eventually
+from probes import FAMILIES, Machine, probes, repeating
+
+SIOCGIFADDR = 0x8915
+EARLY = b"early"
+
+
+class Starting(ExitStack):
+    """Sends datagrams to and from the next pod of a node, from the moment that its interface has an address."""
+
+    def __init__(self, node, servers, peers):
+        super().__init__()
+        self.node, self.servers, self.peers = node, servers, peers
+        self.known = cluster.pod_namespaces(node.name)
+        self.machine, self.sockets, self.sent = None, {}, 0
+        self.senders = {
+            (peer, family): self.enter_context(peer.socket(family, "udp")) for peer in peers for family in FAMILIES
+        }
+
+    def step(self):
+        # The namespace's file exists shortly before it is mounted, and sending fails until there is a route.
+        with suppress(OSError):
+            if not self.machine:
+                self.listen()
+            for family, address in self.addresses().items():
+                for peer in self.peers:
+                    self.senders[peer, family].sendto(EARLY, (address, 80))
+                    self.sent += 1
+                    self.sockets[family].sendto(EARLY, (peer.addresses[family], 80))
+
+    def listen(self):
+        for netns in cluster.pod_namespaces(self.node.name) - self.known:
+            machine = Machine("new", netns, {})
+            for family, address in (4, "0.0.0.0"), (6, "::"):
+                self.sockets[family] = self.enter_context(machine.bind(address, 80, "udp"))
+            self.machine = machine
+
+    def addresses(self):
+        if not self.machine:
+            return {}
+        found = {4: socket.inet_ntoa(fcntl.ioctl(self.sockets[4], SIOCGIFADDR, b"eth0".ljust(40, b"\0"))[20:24])}
+        with self.machine.entered():
+            for line in Path("/proc/thread-self/net/if_inet6").read_text().splitlines():
+                if line.startswith("fd"):
+                    found[6] = socket.inet_ntop(socket.AF_INET6, bytes.fromhex(line[:32]))
+        return found
+
+    def leaks(self):
+        found = {"out"} if EARLY in self.servers.received else set()
+        for sock in self.sockets.values():
+            with suppress(BlockingIOError):
+                sock.recv(100, socket.MSG_DONTWAIT)
+                found.add("in")
+        return found
+
+
+class Policies(Case):
+    def to_webs(self, *sources):
+        return [probe for web in self.webs for probe in probes(sources, web.addresses, 80)]
+
+    def test_new_pod_is_never_reachable(self):
+        for app, node in zip("abcd", NODES * 2, strict=True):
+            with Starting(node, self.servers, self.clients) as starting, repeating(starting.step, pause=0.002):
+                # Neither is awaited, so that the pod's start races with the controller.
+                policy = self.policy(app, name=app, ingress=[], egress=[])
+                pod = Pod(self.create(self.pod(app, node)))
+                self.assertEqual(starting.machine.netns, pod.netns)
+                self.assertGreater(starting.sent, 0)
+                self.assertEqual(starting.leaks(), set())
+                # The same datagrams arrive without the policy.
+                cluster.delete(policy)
+                eventually(starting.leaks, {"in", "out"})
+            self.servers.expect(probes(self.clients, self.webs[0].addresses, 80))
+            self.servers.received.discard(EARLY)
+
+    def test_ip_block_admits_a_machine(self):
+        self.servers.expect(self.to_webs(office, guest))
+        self.policy(ingress=[{"from": ip_blocks(office)}])
+        self.servers.expect(self.to_webs(office), self.to_webs(guest, *self.clients))
+
+    def test_selectors_admit_no_machine_and_no_other_node(self):
+        self.policy(ingress=[{"from": [{"namespaceSelector": {}}]}])
+        own = [probe for web in self.webs for probe in probes([web.node], web.addresses, 80)]
+        other = [probe for probe in self.to_webs(*NODES) if probe not in own]
+        self.servers.expect(self.to_webs(*self.clients) + own, self.to_webs(office) + other)
+
+    def test_egress_to_machines_and_the_outside(self):
+        for machine in office, guest, outside:
+            self.servers.listen(machine, "tcp/7000", "udp/7000")
+        to_office, to_guest, to_outside = (
+            probes(self.clients, each.addresses, 7000) for each in (office, guest, outside)
+        )
+        self.assertEqual(self.clients_seen(to_outside), {"203.0.113.11", "2001:db8:e::11"})
+        policy = self.policy("client", egress=[{"to": ip_blocks(office)}])
+        self.servers.expect(to_office, to_guest + to_outside)
+        cluster.patch(policy, spec={"egress": [{"to": ip_blocks(outside)}]})
+        self.servers.expect(to_outside, to_office + to_guest)
+
+    def test_policies_see_the_backend_of_a_service(self):
+        addresses = cluster.cluster_ips(self.service())
+        self.policy("client", egress=[{"to": [{"podSelector": selecting("web")}], "ports": [{"port": 80}]}])
+        self.servers.expect(
+            probes(self.clients, addresses, 8000, ["tcp"]), probes(self.clients, addresses, 8000, ["udp"])
+        )
+
+    def test_fabric_policy_comes_first(self):
+        self.policy(ingress=[{}])
+        labels = {"app": "web", "kube.fabric/namespace": self.namespace}
+        rule = {"action": "deny", "from": {"selector": {"matchLabels": {"role": "machine"}}}}
+        lab.apply(DOMAIN, ("SecurityPolicy", "own", {"appliesTo": {"matchLabels": labels}, "ingress": [rule]}))
+        self.addCleanup(lab.fabricctl, f"delete securitypolicy own -d {DOMAIN}")
+        self.servers.expect(self.to_webs(*self.clients), self.to_webs(office))
+
+    def test_trace_and_flows_name_the_pod_and_the_policy(self):
+        web = self.webs[0]
+        self.policy(name="closed", ingress=[])
+        self.servers.expect(probes([office], self.clients[0].addresses, 80), self.to_webs(office))
+        trace = lab.fabricctl(f"trace {DOMAIN}/office {web.addresses[4]} tcp/80", status=1)
+        self.assertIn(f"{self.namespace}-web1", trace)
+        self.assertRegex(trace, f"{self.namespace}-closed.*denies")
+        self.assertRegex(lab.fabricctl(f"flows {DOMAIN} --dropped"), f"{self.namespace}-web1.*{self.namespace}-closed")
