@@ -30,6 +30,7 @@ metadata:
 spec:
   selector: { app: web }
   ipFamilyPolicy: RequireDualStack
+  clusterIP: 10.96.0.80
   clusterIPs: [10.96.0.80, "fd00:96::80"]
   ports: [{ port: 80, targetPort: http }]
 ---
