@@ -15,8 +15,8 @@ usage: package.sh [--out DIR] [--no-deb] [--fast]
   --out DIR  output directory (default: target/dist); fabric-node.deb and fabric-node.tar.gz link to the latest build
   --no-deb   build only the tarball, which does not need cargo-deb
   --fast     compress less
-Environment: FABRIC_BIN=DIR packages these binaries instead of making a release build. SOURCE_DATE_EPOCH sets the file times
-and the package revision (default: the time of the last commit).
+Environment: FABRIC_BIN=DIR packages these binaries instead of making a release build; fabric-kube is optional there.
+SOURCE_DATE_EPOCH sets the file times and the package revision (default: the time of the last commit).
 USAGE
 }
 
@@ -27,7 +27,8 @@ stage() {
     install -D -t "$tree/lib/cni" "$bin/fabric-cni"
     install -D "$bin/fabric-netavark" "$tree/libexec/netavark/fabric"
     install -D "$repo/deploy/libvirt/hook.sh" "$tree/lib/fabric/libvirt-hook"
-    install -D -m 644 -t "$tree/lib/systemd/system" "$repo/deploy/systemd/fabric-node.service"
+    install -D -m 644 -t "$tree/lib/systemd/system" "$repo"/deploy/systemd/*.service
+    install -D -m 644 -t "$share/fabric" "$repo/deploy/kubernetes/rbac.yaml"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.{md,png} "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"
     install -D -m 644 -t "$doc/guide/sdk/abi2" "$repo"/datapath/sdk/abi2/{README.md,fabric.h,fabric.rs}
@@ -48,6 +49,12 @@ stage() {
         "$bin/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
         "$bin/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
     done
+}
+
+stage_kubernetes() {
+    [[ -x $bin/fabric-kube ]] || { say "warning: the package lacks fabric-kube, which is not in '$bin'" && return; }
+    install -t "$tree/bin" "$bin/fabric-kube"
+    ln -s ../../bin/fabric-kube "$tree/lib/cni"
 }
 
 # Builds from a copy, because setuptools writes into the source directory.
@@ -82,8 +89,8 @@ build_tarball() {
     name=fabric-node-$version-$(uname -m)
     install -m 644 "$repo/LICENSE" "$repo/deploy/debian/copyright" "$doc"
     mv "$tree"/share/zsh/{vendor-completions,site-functions}
-    find "$tree" -type f -printf '%P\n' | LC_ALL=C sort |
-        tar -c -C "$tree" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$name/," -T - |
+    find "$tree" ! -type d -printf '%P\n' | LC_ALL=C sort |
+        tar -c -C "$tree" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$name/,S" -T - |
         gzip -n ${fast:+--fast} >"$out/$name.tar.gz"
     ln -sf "$name.tar.gz" "$out/fabric-node.tar.gz"
     echo "$out/$name.tar.gz"
@@ -105,7 +112,10 @@ done
 [[ -z $deb ]] || "$repo/deploy/setup.sh" --for package
 if [[ -z ${FABRIC_BIN:-} ]]; then
     "$repo/deploy/setup.sh"
-    (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p fabric-node)
+    # One build of both would give the daemon the features that the controller enables in shared dependencies.
+    for crate in fabric-node fabric-kube; do
+        (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p "$crate")
+    done
 fi
 for program in fabric-node fabricctl fabric-cni fabric-netavark; do
     [[ -x $bin/$program ]] || die "'$bin' does not contain $program"
@@ -120,6 +130,7 @@ tree=$work/release
 doc=$tree/share/doc/fabric-node
 mkdir -p "$out"
 stage
+stage_kubernetes
 stage_neutron_driver
 [[ -z $deb ]] || build_deb
 build_tarball

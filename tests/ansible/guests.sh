@@ -65,6 +65,7 @@ boot() {
 
 package_to_ping() {
     play site
+    expect 1 'systemctl is-enabled fabric-kube | grep -x disabled'
     play workloads
     pings 1 2
     play site
