@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Replaces systemctl on the hosts of hosts.sh, for fabric-node and FRR. guests.sh tests the unit under the real systemd.
+# Replaces systemctl on the hosts of hosts.sh, for fabric-node, fabric-kube and FRR. guests.sh tests the
+# daemon's unit under the real systemd.
 set -eu
 
 # The daemon holds the lock until it has exited.
@@ -32,6 +33,27 @@ stop() {
 if [[ ${2:-} == neutron-* ]]; then
     echo "$*" >>/run/units.log
     printf 'LoadState=loaded\nActiveState=active\n'
+    exit
+fi
+
+if [[ ${2:-} == fabric-kube ]]; then
+    unit=/usr/lib/systemd/system/fabric-kube.service
+    case $1 in
+        show) printf 'LoadState=loaded\nActiveState=%s\n' "$(flock --nonblock /run/kube.lock echo inactive || echo active)" ;;
+        is-enabled) cat /run/kube.enabled ;;
+        enable) echo enabled >/run/kube.enabled ;;
+        disable) rm /run/kube.enabled ;;
+        stop) flock --nonblock /run/kube.lock true || { kill "$(</run/kube.pid)" && flock --timeout 60 /run/kube.lock true; } ;;
+        restart) "$0" stop "$2" && "$0" start "$2" ;;
+        start)
+            mapfile -t settings < <(sed -n 's/^Environment=//p' $unit && grep '^[A-Z]' "$(sed -n 's/^EnvironmentFile=//p' $unit)")
+            exec 9>/run/kube.lock
+            flock 9
+            setsid setpriv --bounding-set -all --no-new-privs env "${settings[@]}" "$(sed -n 's/^ExecStart=//p' $unit)" \
+                </dev/null >>/run/kube.log 2>&1 &
+            echo $! >/run/kube.pid
+            ;;
+    esac
     exit
 fi
 

@@ -4,6 +4,7 @@
 source "$(dirname "${BASH_SOURCE[0]}")/harness.sh"
 
 export ANSIBLE_SSH_EXECUTABLE=$here/fake-ssh.sh ANSIBLE_SSH_TRANSFER_METHOD=piped ANSIBLE_REMOTE_TMP=/run/ansible
+programs=(fabric-node fabricctl fabric-cni fabric-netavark)
 
 on() {
     "$here/fake-ssh.sh" "192.0.2.$1" "$2" </dev/null
@@ -14,7 +15,7 @@ build_tarball() {
     # Symbols are a third of a debug build, and every host copies, unpacks and hashes the programs.
     if [[ -z ${FABRIC_LONG:-} ]]; then
         bin=$work/bin
-        install -D --strip -t "$bin" "$FABRIC_BIN"/{fabric-node,fabricctl,fabric-cni,fabric-netavark}
+        install -D --strip -t "$bin" "${programs[@]/#/$FABRIC_BIN/}"
     fi
     FABRIC_BIN=$bin "$repo/deploy/package.sh" --no-deb --fast --out "$work" >/dev/null
 }

@@ -1,0 +1,39 @@
+---
+- name: Look for nft
+  ansible.builtin.shell: command -v nft # noqa: command-instead-of-shell
+  register: fabric_kube_nft
+  check_mode: false
+  changed_when: fabric_kube_nft.rc != 0
+  failed_when: false
+
+- name: Install nftables # noqa: no-handler
+  ansible.builtin.shell: |
+    set -e
+    umask 022
+    command -v apt-get || { echo 'Install nftables on this host: the host port needs the program nft.' >&2; exit 1; }
+    apt-get update
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 nftables
+  when: fabric_kube_nft is changed
+  changed_when: true
+
+- name: Enable IP forwarding for node ports
+  vars:
+    fabric_kube_sysctls: >-
+      {{ ['net.ipv4.ip_forward'] + (['net.ipv6.conf.all.forwarding'] if ':' in fabric_kube_service_ranges | join else []) }}
+  block:
+    - name: Enable it at boot
+      ansible.builtin.copy:
+        content: "{{ fabric_kube_sysctls | product(['1']) | map('join', ' = ') | join('\n') }}\n"
+        dest: /etc/sysctl.d/90-fabric-kube.conf
+        mode: "0644"
+
+    - name: Read the current settings
+      ansible.builtin.command: sysctl --values {{ fabric_kube_sysctls | join(' ') }}
+      register: fabric_kube_forwarding
+      check_mode: false
+      changed_when: "'0' in fabric_kube_forwarding.stdout_lines"
+
+    - name: Enable it now # noqa: no-handler
+      ansible.builtin.command: sysctl --load=/etc/sysctl.d/90-fabric-kube.conf
+      when: fabric_kube_forwarding is changed
+      changed_when: true

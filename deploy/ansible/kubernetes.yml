@@ -1,0 +1,3 @@
+---
+- name: Connect Kubernetes to Fabric
+  ansible.builtin.import_playbook: fabric.cluster.kubernetes
