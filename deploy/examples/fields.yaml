@@ -98,6 +98,7 @@ spec:
   #allowedHosts: [host-1, host-2]
 
   # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md. Needs cluster version 7.
+  # With `host: true` in place of the other two, it is that node's host port.
   #binding: { node: host-1, interface: tap0, standbyNode: host-2 }
 
   # For the network's metadata service. Each key is optional. Needs cluster version 7.
@@ -255,6 +256,7 @@ spec:
   addresses: [10.0.0.200, 203.0.113.18]
   # The network of the internal addresses, if subnets overlap there. Needs cluster version 7.
   #network: front
+  # A port may also have a `nodePort`, which hosts with a host port accept. That needs cluster version 7.
   ports:
     - { protocol: tcp, port: 80, targetPort: 8080 }
   backends:

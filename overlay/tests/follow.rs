@@ -163,8 +163,13 @@ impl World {
         let mut input = self.input.clone();
         input.objects = vec![serde_norway::from_str(&object).unwrap()];
         let attachment = |(host, counter): &(usize, u64)| {
+            let binding = if *counter == 1 {
+                String::new()
+            } else {
+                format!("interface: tap-{name}")
+            };
             format!(
-                "{{endpoint: {name}, host: {}, counter: {counter}, interface: tap-{name}}}",
+                "{{endpoint: {name}, host: {}, counter: {counter}, {binding}}}",
                 HOSTS[*host]
             )
         };

@@ -51,6 +51,7 @@ const PARALLEL: &[Scenario] = &[
     ("services", workloads::services),
     ("mobility", workloads::mobility),
     ("appliances", workloads::appliances),
+    ("hostport", workloads::host_port),
     ("history", history::main),
     ("admission", admission::main),
     ("compatibility", compatibility::main),

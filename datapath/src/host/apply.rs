@@ -21,8 +21,8 @@ use crate::error::Error;
 use crate::lower::edge::LocalEdge;
 use crate::lower::{Inputs, Interfaces, Tunnels, keep_tunnels_of, lower};
 use crate::port::binding::HostInterfaces;
-use crate::port::carrier;
 use crate::port::setup::{PortSetup, PortState};
+use crate::port::{carrier, veth};
 use crate::sys::links::owner_of;
 use crate::sys::map_handle::BatchError;
 use crate::table::ids::{DomainIds, LocalIds};
@@ -177,6 +177,8 @@ impl Datapath {
             maps: &mut self.state.maps,
             installed: &mut self.state.installed,
             processes: &mut self.ports.processes,
+            host_port: &mut self.ports.host_port,
+            tunnel_ports: [self.local.port, self.local.geneve_port],
             host: HostInterfaces {
                 links: &self.links,
                 addresses: self.netlink.addresses().await?,
@@ -245,14 +247,14 @@ impl Datapath {
     ) -> Result<(), Error> {
         let is_port = |endpoint: &EndpointName| {
             let port = wanted.ports.get(endpoint);
-            port.is_some_and(|port| matches!(port.binding, Binding::Namespace { .. }))
+            port.is_some_and(|port| matches!(port.binding, Binding::Namespace { .. } | Binding::Host))
         };
         let closed = removed_ports(operations);
         let mut released = false;
         for link in self.links.values() {
             match owner_of(link, self.node) {
                 Some((domain, endpoint)) if domain == wanted.domain && !is_port(&endpoint) => {
-                    self.netlink.delete(link).await?;
+                    veth::delete(&self.netlink, link).await?;
                     released = true;
                 }
                 None if closed.contains(&link.ifindex) => {

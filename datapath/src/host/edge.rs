@@ -7,6 +7,7 @@ use std::sync::Arc;
 use datapath_common::gateway::{GATEWAY_HOST, HOST_ROUTE_NODE, Uplink};
 use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::slot;
+use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::backends::Health;
 use overlay::name::DomainName;
 use tracing::warn;
@@ -158,6 +159,11 @@ impl Datapath {
             Some(nodes) => {
                 let addresses = self.netlink.addresses().await?;
                 let mut routes = self.netlink.host_routes(self.bgp_table()).await?;
+                // No gateway may forward into the domain of the host port.
+                let host_port = self.netlink.link_named(HOST_INTERFACE).await?.map(|it| it.ifindex);
+                for route in routes.iter_mut().filter(|it| Some(it.ifindex) == host_port) {
+                    (route.ifindex, route.hops) = (0, Vec::new());
+                }
                 self.set_learned_routes(&routes, &addresses)?;
                 routes.retain(HostRoute::is_main);
                 let host = Host {

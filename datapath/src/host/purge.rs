@@ -15,6 +15,7 @@ use crate::encryption::namespace;
 use crate::error::Error;
 use crate::evpn;
 use crate::monitor::gateway::export;
+use crate::port::veth;
 use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
 use crate::underlay::device;
@@ -62,7 +63,7 @@ pub(crate) async fn purge_pins(
 async fn purge_links(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -> Result<(), Error> {
     for link in netlink.links().await?.values() {
         if let Some((domain, endpoint)) = owner_of(link, node) {
-            netlink.delete(link).await?;
+            veth::delete(netlink, link).await?;
             lines.push(format!("veth {} of {domain}/{endpoint}", link.name));
         } else if link.alias == export::alias(node) || evpn::devices::identify(link, node).is_some() {
             netlink.delete(link).await?;

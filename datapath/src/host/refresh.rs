@@ -12,6 +12,7 @@ use super::drift::DriftCheck;
 use crate::bpf::attach::Hook;
 use crate::error::Error;
 use crate::monitor::poll::HostState;
+use crate::port;
 use crate::sys::events::{Events, LINKS, NEIGHBOURS, ROUTES};
 use crate::sys::netlink::Netlink;
 use crate::table::registry::{Entry, Operation};
@@ -162,6 +163,9 @@ impl Datapath {
             self.steps.collect(&self.state)?;
             if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
                 happened |= ROUTES;
+                if let Err(error) = port::host::repair(&self.netlink, &mut self.ports.host_port).await {
+                    warn!(error = error.with_causes(), "cannot repair the host port");
+                }
             }
         }
         if happened & (LINKS | ROUTES | NEIGHBOURS) != 0 || self.shadows.is_waiting() {

@@ -30,6 +30,8 @@ pub(crate) enum Bound {
     Interface(Link),
     /// A workload's network namespace.
     Namespace(Namespace, Identity),
+    /// The host's own network namespace.
+    Host,
 }
 
 /// The host state against which a binding is checked.
@@ -65,6 +67,7 @@ impl HostInterfaces<'_> {
                 let (namespace, identity) = open(path)?;
                 Ok(Bound::Namespace(namespace, identity))
             }
+            Binding::Host => Ok(Bound::Host),
         }
     }
 

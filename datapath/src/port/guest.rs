@@ -33,6 +33,8 @@ pub(crate) struct GuestConfig {
     pub(crate) default_route: bool,
     /// The prefixes that are reachable through the router.
     pub(crate) routes: Arc<BTreeSet<IpNet>>,
+    /// The metric of `routes`.
+    pub(crate) metric: Option<u32>,
 }
 
 impl GuestConfig {
@@ -45,6 +47,7 @@ impl GuestConfig {
             gateways: port.gateways.clone(),
             default_route: !port.options.no_default_route,
             routes: port.options.routes.clone(),
+            metric: None,
         }
     }
 }
@@ -52,11 +55,12 @@ impl GuestConfig {
 /// Configures the interface with index `inner` and sets it up. Only settings that differ are changed.
 pub(crate) async fn set_up(namespace: &Namespace, inner: u32, wanted: GuestConfig) -> Result<(), Error> {
     namespace
-        .run(async move |netlink: &Netlink| set_up_inside(netlink, inner, &wanted).await)
+        .run(async move |netlink: &Netlink| configure(netlink, inner, &wanted).await)
         .await
 }
 
-async fn set_up_inside(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Result<(), Error> {
+/// Like [`set_up`], in the namespace of this thread.
+pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Result<(), Error> {
     let Some(link) = netlink.link(inner).await? else {
         return Ok(());
     };
@@ -180,7 +184,7 @@ async fn set_routes(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> Resu
                 set_ipv6(&wanted.interface, "accept_ra_defrtr", "0")?;
             }
             for to in wanted.routes.iter().filter(|to| default.contains(*to)) {
-                ensure_route(netlink, inner, (*to, gateway), None, &there).await?;
+                ensure_route(netlink, inner, (*to, gateway), wanted.metric, &there).await?;
             }
         }
     }

@@ -2,7 +2,9 @@
 
 pub(crate) mod binding;
 pub(crate) mod carrier;
+mod firewall;
 pub(crate) mod guest;
+pub(crate) mod host;
 pub(crate) mod process;
 pub(crate) mod setup;
 pub(crate) mod veth;

@@ -10,6 +10,7 @@ use overlay::name::{DomainName, EndpointName};
 
 use super::binding::{Bound, HostInterfaces, Waiting, name_is_taken};
 use super::guest::{self, GuestConfig};
+use super::host::{self, HostPort};
 use super::process::Processes;
 use super::veth;
 use super::watch::Watch;
@@ -17,6 +18,7 @@ use crate::bpf::attach::{Hook, Stubs};
 use crate::bpf::expedited_rcu::{ExpeditedRcu, PORTS_MIN};
 use crate::bpf::maps::Maps;
 use crate::diff::installed::Installed;
+use crate::error::Error;
 use crate::lower::{Interface, Interfaces};
 use crate::sys::links::Owner;
 use crate::sys::netlink::{Kind, Link, Netlink};
@@ -44,6 +46,7 @@ pub(crate) struct Ports {
     pub(crate) cached: BTreeMap<DomainName, CachedPorts>,
     pub(crate) watch: Watch,
     pub(crate) processes: Processes,
+    pub(crate) host_port: Option<HostPort>,
     /// Domains whose ports must be checked in their next change, because an interface or a namespace changed.
     pub(crate) outdated: BTreeSet<DomainName>,
 }
@@ -87,6 +90,9 @@ pub(crate) struct PortSetup<'a> {
     pub(crate) maps: &'a mut Maps,
     pub(crate) installed: &'a mut Installed,
     pub(crate) processes: &'a mut Processes,
+    pub(crate) host_port: &'a mut Option<HostPort>,
+    /// The UDP ports of VXLAN and Geneve.
+    pub(crate) tunnel_ports: [u16; 2],
     pub(crate) host: HostInterfaces<'a>,
 }
 
@@ -148,7 +154,7 @@ impl PortSetup<'_> {
         let link = self.host.links.get(&kept.link.ifindex).map(without_carrier);
         let mtu = wanted.networks.get(&port.network).map(|segment| segment.mtu.into());
         let namespace = match bound {
-            Bound::Interface(_) => None,
+            Bound::Interface(_) | Bound::Host => None,
             Bound::Namespace(_, identity) => Some(*identity),
         };
         link.as_ref() == Some(&kept.link) && mtu == Some(kept.mtu) && namespace == kept.namespace && *port == kept.port
@@ -171,14 +177,14 @@ impl PortSetup<'_> {
             ))
         })?;
         let mtu = segment.mtu.into();
+        let owner = Owner {
+            node: self.node,
+            domain: &wanted.domain,
+            endpoint,
+        };
         let (ready, namespace) = match (&port.binding, bound) {
             (Binding::Namespace { path, interface }, Bound::Namespace(namespace, identity)) => {
                 let inside = GuestConfig::of(port, interface, mtu);
-                let owner = Owner {
-                    node: self.node,
-                    domain: &wanted.domain,
-                    endpoint,
-                };
                 (self.namespace(owner, path, &namespace, inside).await?, Some(identity))
             }
             (_, Bound::Interface(link)) => {
@@ -189,8 +195,9 @@ impl PortSetup<'_> {
                 }
                 (ready, None)
             }
-            (Binding::Interface { name }, Bound::Namespace(..)) => {
-                return Err(Waiting(format!("{name} is not an interface")));
+            (_, Bound::Host | Bound::Namespace(..)) => {
+                let config = HostPort::new(wanted, port, mtu, &self.host, self.tunnel_ports)?;
+                (self.host_port(owner, config).await?, None)
             }
         };
         // Snapshot the link after setup, to detect later changes.
@@ -266,8 +273,37 @@ impl PortSetup<'_> {
         Ok(Ready { interface, name })
     }
 
-    /// Reuses an existing veth if it leads to the right namespace and interface. Otherwise removes its port entry, then
-    /// deletes it.
+    async fn host_port(&mut self, owner: Owner<'_>, config: HostPort) -> Result<Ready, Waiting> {
+        let (name, path) = (owner.interface(), Path::new("/proc/thread-self/ns/net"));
+        let link = match self.host.named(&name).cloned() {
+            Some(link) if host::is_host_port(self.netlink, &link).await? => link,
+            other => {
+                if let Some(link) = other {
+                    self.delete_veth(&link).await?;
+                }
+                let namespace = Namespace::open(path).map_err(Error::file("open", path))?;
+                *self.host_port = None;
+                self.create(owner, path, &namespace, &config.interface).await?
+            }
+        };
+        if link.alias != owner.alias() {
+            self.netlink.set_alias(&link, &owner.alias()).await?;
+        }
+        offload::disable_sctp_gso(&name);
+        self.attach_and_enable(&link, config.interface.mtu).await?;
+        if self.host_port.as_ref() != Some(&config) {
+            config.set_up(self.netlink, self.host_port.take().as_ref()).await?;
+            *self.host_port = Some(config);
+        }
+        let interface = Interface {
+            ifindex: link.ifindex,
+            mac: link.mac,
+            namespace: false,
+        };
+        Ok(Ready { interface, name })
+    }
+
+    /// Reuses an existing veth if it leads to the right namespace and interface, and otherwise deletes it.
     async fn reuse_veth(
         &mut self,
         owner: Owner<'_>,
@@ -285,6 +321,12 @@ impl PortSetup<'_> {
         if veth::leads_to(self.netlink, link, namespace, interface).await? {
             return Ok(Some(link.clone()));
         }
+        self.delete_veth(link).await?;
+        Ok(None)
+    }
+
+    /// Removes the veth's port entry first.
+    async fn delete_veth(&mut self, link: &Link) -> Result<(), Error> {
         let port = self.installed.tables().ports.get(&link.ifindex);
         let bump = port.map(|port| Operation::Bump(port.slot));
         let close: Vec<_> = [Operation::Remove(Key::Port(link.ifindex))]
@@ -292,8 +334,7 @@ impl PortSetup<'_> {
             .chain(bump)
             .collect();
         self.maps.apply(&close, self.installed)?;
-        self.netlink.delete(link).await?;
-        Ok(None)
+        veth::delete(self.netlink, link).await
     }
 
     async fn create(

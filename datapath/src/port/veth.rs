@@ -1,9 +1,10 @@
-//! Creates a workload's veth pair.
+//! Creates and deletes a workload's veth pair.
 
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::guest::GuestConfig;
+use super::host;
 use crate::error::Error;
 use crate::sys::links::{Owner, group};
 use crate::sys::netlink::{Link, Netlink};
@@ -33,6 +34,16 @@ pub(crate) async fn create(
         "make the veth {name} with {} in the namespace",
         inside.interface
     )))
+}
+
+/// Deletes a pair, and for the host port also its firewall and routing rules.
+pub(crate) async fn delete(netlink: &Netlink, link: &Link) -> Result<(), Error> {
+    let is_host_port = host::is_host_port(netlink, link).await?;
+    netlink.delete(link).await?;
+    if is_host_port {
+        host::remove(netlink).await;
+    }
+    Ok(())
 }
 
 /// Whether the other end of `link` is in the namespace under the wanted name.

@@ -60,17 +60,15 @@ impl Watch {
     ) {
         self.ports.retain(|(domain, _), _| *domain != wanted.domain);
         for (endpoint, port) in &wanted.ports {
+            let owner = Owner {
+                node,
+                domain: &wanted.domain,
+                endpoint,
+            };
             let (interface, namespace) = match &port.binding {
                 Binding::Interface { name } => (name.clone(), None),
-                Binding::Namespace { path, .. } => (
-                    Owner {
-                        node,
-                        domain: &wanted.domain,
-                        endpoint,
-                    }
-                    .interface(),
-                    Some(path.clone()),
-                ),
+                Binding::Namespace { path, .. } => (owner.interface(), Some(path.clone())),
+                Binding::Host => (owner.interface(), None),
             };
             let seen = Snapshot {
                 link: None,

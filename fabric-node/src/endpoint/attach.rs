@@ -30,6 +30,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the other hosts to confirm an attachment.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The cluster version that introduced the host port.
+const HOST_PORT_SINCE: u16 = 7;
+
 /// What triggered the attaching of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
@@ -50,6 +53,9 @@ pub(crate) async fn attach(
 ) -> Result<Attached, ApiError> {
     let (standby, binding) = (how.standby, binding::from_request(how)?);
     local.membership.check_member()?;
+    if binding == Binding::Host {
+        local.require_version(HOST_PORT_SINCE)?;
+    }
     bound::refuse_if_bound(local, domain, name)?;
     match standby {
         true => standby::prepare(local, domain, name, binding).await,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use overlay::fact::Binding;
+use overlay::fact::{Binding, HOST_INTERFACE};
 
 use crate::api::types::Attach;
 use crate::api::types::error::ApiError;
@@ -26,6 +26,7 @@ pub(crate) fn from_request(how: Attach) -> Result<Binding, ApiError> {
     match &binding {
         Binding::Interface { name } => check_interface(name)?,
         Binding::Namespace { path, .. } => check_namespace(path)?,
+        Binding::Host => {}
     }
     Ok(binding)
 }
@@ -35,11 +36,16 @@ pub(crate) fn describe(binding: &Binding) -> String {
     match binding {
         Binding::Interface { name } => format!("interface {name}"),
         Binding::Namespace { path, interface } => format!("netns {} ({interface})", path.display()),
+        Binding::Host => format!("the host port {HOST_INTERFACE}"),
     }
 }
 
 fn parse(how: Attach) -> Result<Binding, ApiError> {
     match (how.netns, how.interface) {
+        (None, None) if how.host && how.ifname.is_none() && !how.standby => Ok(Binding::Host),
+        _ if how.host => Err(ApiError::bad_request(
+            "host excludes netns, ifname, interface and standby",
+        )),
         (Some(netns), None) => {
             let interface = how.ifname.unwrap_or_else(|| DEFAULT_NAME.to_owned());
             Ok(Binding::Namespace {
@@ -51,7 +57,9 @@ fn parse(how: Attach) -> Result<Binding, ApiError> {
             name: interface_name(name)?,
         }),
         (None, Some(_)) => Err(ApiError::bad_request("ifname requires netns")),
-        (None, None) | (Some(_), Some(_)) => Err(ApiError::bad_request("give exactly one of netns and interface")),
+        (None, None) | (Some(_), Some(_)) => {
+            Err(ApiError::bad_request("give exactly one of netns, interface and host"))
+        }
     }
 }
 
@@ -139,8 +147,7 @@ mod tests {
         Attach {
             netns: Some(netns.to_owned()),
             ifname: ifname.map(str::to_owned),
-            interface: None,
-            standby: false,
+            ..Attach::default()
         }
     }
 
@@ -178,8 +185,7 @@ mod tests {
         let odd = Attach {
             interface: Some("tap0".to_owned()),
             ifname: Some("eth0".to_owned()),
-            netns: None,
-            standby: false,
+            ..Attach::default()
         };
         for how in [Attach::default(), both, odd] {
             assert_eq!(parse(how).expect_err("refused").code, Code::BadRequest);

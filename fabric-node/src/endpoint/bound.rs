@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attach::{self, Cause};
+use super::binding::{check_interface, describe};
 use super::link_events::LinkEvents;
 use super::local::LocalEndpoints;
 use super::placement::bound_to;
@@ -38,7 +39,7 @@ type EndpointId = (Label, Label);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Action {
     Attach {
-        interface: String,
+        binding: Binding,
         /// Distinguishes an interface that was created again, so that a failed attach is retried at once.
         ifindex: u32,
         standby: bool,
@@ -71,8 +72,10 @@ pub(super) fn refuse_if_bound(local: &LocalEndpoints, domain: &Label, name: &Lab
     let body = local.membership.read(|replica| stored_body(replica, &scope, name));
     match body.as_ref().and_then(binding_of) {
         None => Ok(()),
-        Some(NodeBinding { node, interface, .. }) => Err(ApiError::refused(format!(
-            "{domain}/{name} is bound to interface {interface} on {node}; change its spec.binding instead"
+        Some(bound) => Err(ApiError::refused(format!(
+            "{domain}/{name} is bound to {} on {}; change its spec.binding instead",
+            describe(&target(&bound)),
+            bound.node
         ))),
     }
 }
@@ -211,17 +214,17 @@ fn needed_action(
     let own = local
         .membership
         .read(|replica| Bound::read(replica, &scope, here, name));
-    let present = binding.and_then(|it| Some((it, nix::net::if_::if_nametoindex(it.interface.as_str()).ok()?)));
-    let Some((binding, ifindex)) = present else {
+    let index = |it: &NodeBinding| match it.host {
+        true => Some(0),
+        false => nix::net::if_::if_nametoindex(it.interface.as_str()).ok(),
+    };
+    let Some((binding, ifindex)) = binding.and_then(|it| Some((it, index(it)?))) else {
         return own.map(|_| Action::Release);
     };
-    let (interface, standby) = (binding.interface.clone(), binding.node.as_str() != node_name);
-    let wanted = Some(Binding::Interface {
-        name: interface.clone(),
-    });
+    let (wanted, standby) = (target(binding), binding.node.as_str() != node_name);
     let has = |node, key: Key| {
         let read = |replica: &Replica| replica.fact(&scope, node, &key).and_then(bound_to);
-        local.membership.read(read) == wanted
+        local.membership.read(read).as_ref() == Some(&wanted)
     };
     // After the cutover, the source's interface exists until the hypervisor has cleaned up.
     let has_migrated = binding.standby_node.as_ref().is_some_and(|destination| {
@@ -231,17 +234,26 @@ fn needed_action(
     let is_in_place = has(here, Attachment::key(name)) || standby && has(here, Standby::key(name));
     let is_done = has_migrated || is_in_place && own.is_some_and(|it| it.is_ready);
     (!is_done).then_some(Action::Attach {
-        interface,
+        binding: wanted,
         ifindex,
         standby,
     })
+}
+
+fn target(binding: &NodeBinding) -> Binding {
+    match binding.host {
+        true => Binding::Host,
+        false => Binding::Interface {
+            name: binding.interface.clone(),
+        },
+    }
 }
 
 /// Returns whether the action succeeded.
 async fn execute(local: &LocalEndpoints, id: &EndpointId, action: &Action) -> bool {
     let (domain, name) = id;
     let result = match action {
-        Action::Attach { interface, standby, .. } => attach(local, id, interface, *standby).await,
+        Action::Attach { binding, standby, .. } => attach(local, id, binding.clone(), *standby).await,
         Action::Release => match detach::release(local, domain, name, &Release::default()).await {
             Ok(_) => publish(local, id, |_| None).await,
             Err(error) => Err(error),
@@ -256,17 +268,18 @@ async fn execute(local: &LocalEndpoints, id: &EndpointId, action: &Action) -> bo
     result.is_ok()
 }
 
-async fn attach(local: &LocalEndpoints, id: &EndpointId, interface: &str, standby: bool) -> Result<(), ApiError> {
+async fn attach(local: &LocalEndpoints, id: &EndpointId, binding: Binding, standby: bool) -> Result<(), ApiError> {
     // The fact comes first, so that no crash leaves an attachment without it.
     publish(local, id, |current| {
         let error = current.and_then(|it| it.error);
         Some(Bound { is_ready: false, error })
     })
     .await?;
-    let ((domain, name), interface) = (id, interface.to_owned());
+    let (domain, name) = id;
     let result = async {
-        super::binding::check_interface(&interface)?;
-        let binding = Binding::Interface { name: interface };
+        if let Binding::Interface { name } = &binding {
+            check_interface(name)?;
+        }
         match standby {
             true => standby::prepare(local, domain, name, binding).await,
             false => attach::bind(local, domain, name, binding, Cause::Binding).await,

@@ -57,6 +57,9 @@ pub(super) fn check<'a>(
     allowed(local, domain, name, seen)?;
     match other_user(local, view, name, binding) {
         None => Ok(seen),
+        Some(other) if *binding == Binding::Host => Err(ApiError::refused(format!(
+            "a host has only one host port, and here that is {other}; detach it first"
+        ))),
         Some(other) => Err(ApiError::refused(format!(
             "{} carries endpoint {other} already; detach that first or give another interface name",
             binding::describe(binding)

@@ -122,7 +122,7 @@ async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
                 .with_datapath(move |it| Ok(it.namespace_has_ended(&domain, &name, &path)));
             ended.await.unwrap_or(false)
         }
-        Some(Binding::Interface { .. }) => false,
+        Some(Binding::Interface { .. } | Binding::Host) => false,
         None => store
             .views
             .read(&domain)

@@ -252,7 +252,10 @@ impl<'a> Reader<'a> {
         let NodeBinding { node, interface, .. } = binding;
         let not_attached = ConditionReason::NotAttached.name();
         for condition in conditions.iter_mut().filter(|it| it.reason == not_attached) {
-            condition.message = format!("it is attached when interface {interface} exists on {node}");
+            condition.message = match binding.host {
+                true => format!("it becomes the host port of {node}"),
+                false => format!("it is attached when interface {interface} exists on {node}"),
+            };
         }
         for node in std::iter::once(node).chain(&binding.standby_node) {
             let Some(member) = self.members.values().find(|it| it.record.name == *node) else {

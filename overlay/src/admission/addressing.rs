@@ -77,6 +77,12 @@ impl Check<'_> {
                     Rule::Inconsistent(format!("{subnet} is unrouted, so it has no router address"))
                 }
                 Some(subnet) if earlier.iter().any(|it| subnet.contains(*it)) => Rule::SecondRouterAddress(subnet),
+                // Some guests refuse such a gateway, so it is only for networks of load balancer addresses.
+                Some(subnet) if address.is_ipv4() && address == subnet.net().network() && given.allocate_addresses => {
+                    Rule::Inconsistent(format!(
+                        "{address} is the network address, which needs `allocateAddresses: false`"
+                    ))
+                }
                 Some(subnet) => match subnet.check_router_address(address) {
                     Err(why) => Rule::AddressUnusable { address, subnet, why },
                     Ok(()) => continue,

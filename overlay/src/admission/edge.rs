@@ -82,6 +82,7 @@ struct Rules<'a> {
     /// The owners of each exclusively assigned address. Endpoints in overlapping subnets may have the same one.
     owners: BTreeMap<IpAddr, Vec<(Kind, &'a Label)>>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
+    node_ports: BTreeMap<(ServiceProtocol, PortNumber), &'a Label>,
     /// Floating IPs by endpoint and family.
     assigned: BTreeMap<(&'a Label, bool), &'a Label>,
     /// Floating IPs by gateway and inner address.
@@ -121,6 +122,7 @@ impl<'a> Rules<'a> {
                 .collect(),
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
+            node_ports: BTreeMap::new(),
             assigned: BTreeMap::new(),
             inner: BTreeMap::new(),
         };
@@ -338,6 +340,11 @@ impl<'a> Rules<'a> {
                     };
                     return Err(("spec.ports", fault));
                 }
+            }
+        }
+        for (protocol, port) in spec.ports.iter().filter_map(|it| Some((it.protocol, it.node_port?))) {
+            if let Some(other) = self.node_ports.insert((protocol, port), name) {
+                return Err(("spec.ports", Fault::NodePortTaken(port.get(), other.clone())));
             }
         }
         let usable = |backend: &IpAddr| {

@@ -37,6 +37,8 @@ pub enum EdgeFault {
     Taken(IpAddr, Kind, Label),
     #[error("{0} is also used by LoadBalancer {1}")]
     PortTaken(SocketAddr, Label),
+    #[error("node port {0} belongs to LoadBalancer {1}")]
+    NodePortTaken(u16, Label),
     #[error("endpoint {0} also has FloatingIP {1}; it can have one per address family")]
     SecondFloatingIP(Label, Label),
     #[error("endpoint {0} must be in a network of the gateway's router that has this address family")]

@@ -103,9 +103,14 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 .filter_map(|it| Some(json!((&it.function, it.time_budget?))))
                 .collect(),
         )],
-        Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) | Spec::LoadBalancer(_) => {
-            Vec::new()
+        Spec::LoadBalancer(it) => {
+            let node_ports = it
+                .ports
+                .iter()
+                .filter_map(|it| Some(json!((it.protocol, it.node_port?))));
+            vec![("spec.ports.nodePort", node_ports.collect())]
         }
+        Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) => Vec::new(),
     };
     settings.retain(|(_, value)| !value.is_null() && *value != json!([]));
     settings

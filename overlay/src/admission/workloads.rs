@@ -42,7 +42,17 @@ impl Check<'_> {
         let Some(binding) = &given.binding else { return };
         let name = binding.interface.clone();
         let mut nodes = std::iter::once(&binding.node).chain(&binding.standby_node);
-        let (path, why) = if let Err(error) = (Binding::Interface { name }).check() {
+        let (path, why) = if binding.host && (!name.is_empty() || binding.standby_node.is_some()) {
+            (
+                "spec.binding.host",
+                "it excludes `interface` and `standbyNode`".to_owned(),
+            )
+        } else if !binding.host && name.is_empty() {
+            (
+                "spec.binding.interface",
+                "specify either `interface` or `host`".to_owned(),
+            )
+        } else if let (false, Err(error)) = (binding.host, Binding::Interface { name }.check()) {
             ("spec.binding.interface", error.to_string())
         } else if binding.standby_node.as_ref() == Some(&binding.node) {
             ("spec.binding.standbyNode", "it must differ from `node`".to_owned())

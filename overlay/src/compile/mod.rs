@@ -10,6 +10,7 @@ pub mod dependencies;
 mod edge;
 mod endpoints;
 pub(crate) mod evpn;
+mod host_ports;
 pub mod incremental;
 mod overlaps;
 pub(crate) mod policies;
@@ -57,7 +58,7 @@ pub(crate) fn compile_all(view: &View, here: NodeId, elsewhere: &BTreeSet<Networ
 }
 
 /// Compiles a view that has only some of a domain's endpoints. It must include all that can conflict with them, and all
-/// next hops. `elsewhere` lists the networks in which the omitted endpoints have local ports. The result has no rules.
+/// next hops and host ports. `elsewhere` lists the networks in which the omitted endpoints have local ports. The result has no rules.
 fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, policies: &Policies) -> Forwarding {
     let mut report = policies.report.clone();
     for ((kind, name), why) in &view.unreadable {
@@ -69,6 +70,8 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
     let mut edge = edge::compile(view, here, &segments, &admitted, &mut report);
     edge::add_routes(view, &edge, &mut routers, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
+    host_ports::configure(&mut ports, &admitted, &edge);
+    host_ports::add_routes(&admitted, &segments, &mut routers);
     chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge
         .gateways

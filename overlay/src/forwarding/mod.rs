@@ -22,7 +22,9 @@ use self::condition::Conditions;
 pub use self::condition_reason::ConditionReason;
 use self::edge::Edge;
 pub(crate) use self::workload::SERVICE_LINK_LOCAL_V4;
-pub use self::workload::{PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits};
+pub use self::workload::{
+    HostOptions, NodePort, PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits,
+};
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation, Encryption};

@@ -1,7 +1,7 @@
 //! The parts of [`super::Forwarding`] for DHCP, DNS, migration and shared addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chain::PortChains;
 use super::{FdbEntry, Forwarding};
+use crate::object::kinds::load_balancer::ServiceProtocol;
 use crate::object::kinds::metadata::{InstanceMetadata, MetadataService};
 use crate::object::kinds::network::PacketRate;
 use crate::object::kinds::services::{Dhcp, Dns, DnsName, Record};
@@ -82,6 +83,25 @@ pub struct PortOptions {
     pub any_mac: bool,
     pub chains: PortChains,
     pub metadata: Option<Box<InstanceMetadata>>,
+    /// Set on the host port.
+    pub host: Option<Arc<HostOptions>>,
+}
+
+/// What a host does for the domain of its host port.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HostOptions {
+    /// The host's own addresses, which the domain routes to the port.
+    pub addresses: Vec<IpAddr>,
+    /// The load balancer behind each node port.
+    pub node_ports: BTreeMap<NodePort, SocketAddr>,
+}
+
+/// A port on all of a host's addresses of one family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NodePort {
+    pub ipv4: bool,
+    pub protocol: ServiceProtocol,
+    pub port: u16,
 }
 
 impl PortOptions {

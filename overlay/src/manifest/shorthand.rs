@@ -84,7 +84,7 @@ pub(super) fn mapping(fields: &[&str], node: &Node) -> Result<Option<Node>, Stri
         (["enabled", ..], Some(entries), _) if node.get("enabled").is_none() => {
             [entries, &[(scalar("enabled"), scalar("true"))]].concat()
         }
-        (["protocol", "port", "targetPort"], None, Some(text)) => {
+        (["protocol", "port", "targetPort", ..], None, Some(text)) => {
             // PORT[:TARGET][/PROTOCOL], as container runtimes write it.
             let (ports, protocol) = split_protocol(text).unwrap_or((text, "tcp"));
             let values = std::iter::once(protocol).chain(ports.splitn(2, ':'));

@@ -101,10 +101,10 @@ impl Subnet {
         }
     }
 
-    /// Checks that the router can have the address. That includes the IPv6 Subnet-Router anycast address.
+    /// Checks that the router can have the address. That includes the subnet's own.
     pub(crate) fn check_router_address(self, address: IpAddr) -> Result<(), Unusable> {
         match self.check_host_address(address) {
-            Err(Unusable::Network) if address.is_ipv6() => Ok(()),
+            Err(Unusable::Network) => Ok(()),
             checked => checked,
         }
     }

@@ -18,6 +18,8 @@ use crate::types::subnet::unusable_address;
 
 /// The name in the key of a host's [`Vtep`].
 pub const VTEP_NAME: &str = "vtep";
+/// The name of the host's own end of the host port.
+pub const HOST_INTERFACE: &str = "fabhost";
 /// Maximum number of migration timestamps in an attachment.
 pub const MOVES_MAX: usize = 5;
 /// Maximum length of an interface name: IFNAMSIZ minus the terminating NUL.
@@ -108,6 +110,8 @@ pub enum Binding {
         /// The interface name inside the namespace.
         interface: String,
     },
+    /// The host port: a veth pair that the node creates, with [`HOST_INTERFACE`] as the host's own end.
+    Host,
 }
 
 /// A host's fact that an endpoint is attached to it. The highest counter wins, then the lower node ID. Only `attach`
@@ -199,14 +203,16 @@ impl Content for Attachment {
 
 impl Binding {
     pub(crate) fn check(&self) -> Result<(), FactError> {
-        let (Self::Interface { name } | Self::Namespace { interface: name, .. }) = self;
+        let (Self::Interface { name } | Self::Namespace { interface: name, .. }) = self else {
+            return Ok(());
+        };
         let odd = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
         if name.is_empty() || name.len() > INTERFACE_NAME_MAX || name.contains(odd) || name == "." || name == ".." {
             return Err(FactError::Interface(name.clone()));
         }
         match self {
             Self::Namespace { path, .. } if !path.has_root() => Err(FactError::NamespacePath(path.clone())),
-            Self::Namespace { .. } | Self::Interface { .. } => Ok(()),
+            Self::Namespace { .. } | Self::Interface { .. } | Self::Host => Ok(()),
         }
     }
 }

@@ -54,6 +54,7 @@ pub(crate) struct AttachmentInput {
     pub(crate) host: String,
     #[serde(default)]
     pub(crate) counter: u64,
+    /// Without this and `namespace`, it is the host port.
     pub(crate) interface: Option<String>,
     pub(crate) namespace: Option<String>,
     /// Publishes a detachment fact instead. `counter` is then that of the attachment that ended.
@@ -200,7 +201,8 @@ fn attachment(domain: &Label, input: &AttachmentInput) -> Fact {
             path: path.into(),
             interface: "eth0".to_owned(),
         },
-        _ => panic!("{input:?}: needs either an interface or a namespace"),
+        (None, None) => Binding::Host,
+        (Some(_), Some(_)) => panic!("{input:?}: has both an interface and a namespace"),
     };
     let content = Attachment {
         counter: input.counter,

@@ -1,6 +1,6 @@
 //! What VMs and containers need from the network, tested with real clients.
 //!
-//! The topics share three labs. Every step creates its own domain, so it can also run alone.
+//! The topics share four labs. Every step creates its own domain, so it can also run alone.
 
 mod addressing;
 mod bindings;
@@ -11,6 +11,7 @@ mod dhcp;
 mod dns;
 mod forwarders;
 mod fragments;
+mod host_port;
 mod limits;
 mod metadata;
 mod moves;
@@ -53,6 +54,10 @@ pub(crate) fn services() -> ExitCode {
 pub(crate) fn mobility() -> ExitCode {
     let topics = [moves::steps(), bindings::steps(), cni::steps(), containers::steps()];
     on_lab("mobility", 3, Underlay::Ipv4, topics.into_iter().flatten().collect())
+}
+
+pub(crate) fn host_port() -> ExitCode {
+    on_lab("hostport", 3, Underlay::Ipv4, host_port::steps())
 }
 
 pub(crate) fn appliances() -> ExitCode {

@@ -326,7 +326,7 @@ pub struct RemoveQuery {
     pub disown: bool,
 }
 
-/// `POST /v1/endpoints/{domain}/{name}/attach`: exactly one of `netns` and `interface`.
+/// `POST /v1/endpoints/{domain}/{name}/attach`: exactly one of `netns`, `interface` and `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Attach {
@@ -336,6 +336,9 @@ pub struct Attach {
     pub ifname: Option<String>,
     /// An existing interface of the host.
     pub interface: Option<String>,
+    /// Give the host itself an interface in the domain.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub host: bool,
     /// Prepare the interface for a live migration: the endpoint moves here with its first frame.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,

@@ -402,7 +402,7 @@ Waits up to 1 s for the domain's reachable hosts to confirm the attachment, and 
 
 /// Arguments of `endpoint attach`.
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("where").required(true).args(["netns", "interface"]))]
+#[command(group = clap::ArgGroup::new("where").required(true).args(["netns", "interface", "host"]))]
 pub struct AttachArgs {
     /// DOMAIN/NAME of the endpoint
     #[arg(value_name = "DOMAIN/NAME")]
@@ -419,6 +419,10 @@ pub struct AttachArgs {
     /// An interface of this host
     #[arg(long, value_name = "NAME")]
     pub interface: Option<String>,
+
+    /// Give this host itself an interface in the domain, named fabhost
+    #[arg(long, conflicts_with_all = ["ifname", "standby"])]
+    pub host: bool,
 
     /// Prepare for a live migration: the endpoint moves here when the guest sends its first frame on the interface
     #[arg(long, conflicts_with = "netns")]

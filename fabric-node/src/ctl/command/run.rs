@@ -331,6 +331,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             netns: args.netns,
             ifname: args.ifname,
             interface: args.interface,
+            host: args.host,
             standby: args.standby,
         };
         let answer: Attached = self.client.post(&path, &how).await?;

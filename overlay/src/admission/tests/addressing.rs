@@ -17,6 +17,15 @@ fn inconsistent_fields_of_networks_and_endpoints_are_refused() {
         (network("routerAddresses: [10.9.0.1]"), "is in no subnet"),
         (network("routerAddresses: [10.0.0.255]"), "broadcast"),
         (
+            network("routerAddresses: [10.0.0.0]"),
+            "needs `allocateAddresses: false`",
+        ),
+        (endpoint("db", "binding: {node: a}"), "either `interface` or `host`"),
+        (
+            endpoint("db", "binding: {node: a, host: true, interface: tap0}"),
+            "excludes `interface`",
+        ),
+        (
             network("routerAddresses: [10.0.0.2, 10.0.0.3]"),
             "has a router address already",
         ),

@@ -13,7 +13,7 @@ use crate::object::{EndpointSpec, Kind, Spec};
 use crate::types::name::{EndpointName, NetworkName};
 use crate::view::claims;
 use crate::view::edge::PortBlocks;
-use crate::view::fact::{Content as _, FactKind};
+use crate::view::fact::{Attachment, Binding, Content as _, FactKind};
 use crate::view::workload::Learned;
 
 /// The hash of an exclusive resource in a network.
@@ -27,6 +27,8 @@ enum ResourceKind {
     /// Prefixes nest, so all endpoints of a network that may share addresses are compiled together.
     Shared,
     PortBlock(IpAddr, u16),
+    /// Not exclusive: it only lists the host ports that have routes.
+    HostPort,
 }
 
 impl Resource {
@@ -34,6 +36,10 @@ impl Resource {
         let mut hasher = DefaultHasher::new();
         (network, what).hash(&mut hasher);
         Self(hasher.finish())
+    }
+
+    pub(super) fn host_port() -> Self {
+        Self::of("", ResourceKind::HostPort)
     }
 
     /// An address of a network.
@@ -58,6 +64,13 @@ impl EndpointResources {
             self.resources.extend(spec_resources(&spec));
             if !spec.may_share_addresses() {
                 return;
+            }
+            let key = Attachment::key(name);
+            let mut attachments = records
+                .said(&key)
+                .filter_map(|it| Attachment::decode(it.body.as_ref()?).ok());
+            if attachments.any(|it| it.binding == Binding::Host) {
+                self.resources.insert(Resource::host_port());
             }
             let key = Learned::key(name);
             let facts = records

@@ -3,7 +3,7 @@
 //! `tests/follow.rs` checks that the result equals that of a full compile.
 //!
 //! An endpoint is affected if its records changed, or if it shares or shared an exclusive resource with an affected
-//! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops of routes are always included. A policy
+//! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops and host ports are always included. A policy
 //! change affects no endpoint, only the groups of their `identities`.
 //!
 //! Any other change (a network, router or tunnel endpoint) requires a full compile, and

@@ -143,8 +143,9 @@ impl AffectedSearch<'_> {
         }
     }
 
-    /// Adds all next hop endpoints, because routes are recompiled on every change.
+    /// Adds all next hop endpoints and host ports, because routes are recompiled on every change.
     fn add_next_hops(&mut self) {
+        self.add_holders([Resource::host_port()]);
         for version in self.records.objects(Kind::Router.as_str()) {
             let Some(Ok(Spec::Router(router))) = version.body.as_ref().map(|it| Spec::decode(Kind::Router, it)) else {
                 continue;

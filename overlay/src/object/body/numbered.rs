@@ -33,6 +33,9 @@ impl Spec {
         {
             return (7, Some(feature));
         }
+        if matches!(self, Self::LoadBalancer(spec) if spec.ports.iter().any(|it| it.node_port.is_some())) {
+            return (7, Some("ports.nodePort"));
+        }
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
         newer

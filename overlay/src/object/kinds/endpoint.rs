@@ -88,13 +88,17 @@ pub struct NodeBinding {
     /// The name of the node.
     #[schema(value_type = String)]
     pub node: Label,
-    /// The interface on that node, such as a VM's tap.
+    /// The interface on that node, such as a VM's tap. It is required unless `host` is set.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub interface: String,
     /// The destination of a live migration. The endpoint moves there with the first frame on its interface of the same
     /// name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub standby_node: Option<Label>,
+    /// Makes the endpoint that node's host port, as `endpoint attach --host` does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub host: bool,
 }
 
 /// The CNI attachment that an endpoint was created for.

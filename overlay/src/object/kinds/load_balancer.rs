@@ -63,6 +63,10 @@ pub struct ServicePort {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub target_port: Option<PortNumber>,
+    /// A port that leads here from every host with a host port in the domain. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub node_port: Option<PortNumber>,
 }
 
 /// The backends of a load balancer.

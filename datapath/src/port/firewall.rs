@@ -1,0 +1,119 @@
+//! The nftables rules of the host port. They keep the host from forwarding for the domain, and translate node ports.
+
+use std::fmt::Write as _;
+use std::io;
+use std::net::IpAddr;
+use std::process::Stdio;
+
+use overlay::fact::HOST_INTERFACE;
+use overlay::forwarding::HostOptions;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use crate::error::Error;
+
+/// The bit in connection and packet marks that routes a reply back through the host port.
+pub(super) const REPLY_MARK: u32 = 0x1000;
+/// Deletes the table, whether it exists or not.
+const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
+
+/// Returns the script that replaces the table atomically.
+///
+/// Both ends of the veth are in one namespace, so the kernel does not clear packet marks between them. Tunnel packets
+/// from the domain could inject frames into other domains.
+pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String {
+    let [(map4, source4), (map6, source6)] = [true, false].map(|ipv4| translations(options, ipv4));
+    let port = format!("\"{HOST_INTERFACE}\"");
+    format!(
+        r#"{DELETE}table inet fabric {{
+    map node_ports4 {{ type inet_proto . inet_service : ipv4_addr . inet_service; {map4} }}
+    map node_ports6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; {map6} }}
+    chain node_ports {{
+        ip daddr != 127.0.0.0/8 fib daddr type local dnat ip to meta l4proto . th dport map @node_ports4
+        ip6 daddr != ::1 fib daddr type local dnat ip6 to meta l4proto . th dport map @node_ports6
+    }}
+    chain dnat_inbound {{ type nat hook prerouting priority -100; jump node_ports; }}
+    chain dnat_local {{ type nat hook output priority -100; jump node_ports; }}
+    chain snat_to_domain {{
+        type nat hook postrouting priority 100
+        oifname {port} ct status dnat meta nfproto ipv4 {source4}
+        oifname {port} ct status dnat meta nfproto ipv6 {source6}
+    }}
+    chain from_domain {{ type filter hook prerouting priority -300; iifname {port} meta mark set 0; }}
+    chain to_domain {{ type filter hook postrouting priority 300; oifname {port} meta mark set 0; }}
+    chain input {{
+        type filter hook input priority 0
+        iifname {port} udp dport {{ {vxlan}, {geneve} }} counter drop comment "tunnel packet from the domain"
+        iifname {port} ct state new fib saddr oifname != {port} ct mark set ct mark | {REPLY_MARK}
+    }}
+    chain replies {{
+        type route hook output priority -150
+        ct direction reply ct mark & {REPLY_MARK} != 0 meta mark set meta mark | {REPLY_MARK}
+    }}
+    chain forward {{
+        type filter hook forward priority 0
+        ct status dnat accept
+        iifname {port} counter drop comment "forwarding from the domain"
+        oifname {port} counter drop comment "forwarding into the domain"
+    }}
+}}
+"#
+    )
+}
+
+/// One family's map elements, and its statement for the source. That is the host's own address if possible, so that
+/// policies can tell the clients of node ports from the host's processes.
+fn translations(options: &HostOptions, ipv4: bool) -> (String, String) {
+    let mut elements = String::new();
+    for (key, target) in options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4) {
+        let _ = write!(
+            elements,
+            "{} . {} : {} . {}, ",
+            key.protocol as u8,
+            key.port,
+            target.ip(),
+            target.port()
+        );
+    }
+    if !elements.is_empty() {
+        elements = format!("elements = {{ {elements}}};");
+    }
+    let source = match options.addresses.iter().find(|it| it.is_ipv4() == ipv4) {
+        Some(IpAddr::V4(address)) => format!("snat ip to {address} fully-random"),
+        Some(IpAddr::V6(address)) => format!("snat ip6 to {address} fully-random"),
+        None => "masquerade fully-random".to_owned(),
+    };
+    (elements, source)
+}
+
+pub(super) async fn exists() -> bool {
+    run("list chain inet fabric forward").await.is_ok()
+}
+
+pub(super) async fn remove() -> Result<(), Error> {
+    run(DELETE).await
+}
+
+pub(super) async fn run(script: &str) -> Result<(), Error> {
+    let run = async {
+        let mut command = Command::new("nft");
+        command.args(["--file", "-"]).kill_on_drop(true);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        if let Some(mut input) = child.stdin.take() {
+            input.write_all(script.as_bytes()).await?;
+        }
+        let output = child.wait_with_output().await?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(
+                errors.lines().next().unwrap_or("it failed").to_owned(),
+            )),
+        }
+    };
+    run.await.map_err(Error::Nftables)
+}

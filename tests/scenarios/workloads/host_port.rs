@@ -1,0 +1,237 @@
+//! The host port, and node ports. fab1 and fab2 have one; fab3 is a client on the underlay.
+
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use fabric_tests::deadline::eventually;
+use fabric_tests::lab::Lab;
+use fabric_tests::netns::{inside, output};
+use fabric_tests::sandbox::contains;
+use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::{Nic, Object, Tenant, back, lan, object, router};
+use fabric_tests::vm::Vm;
+
+use super::FAR;
+
+const PORTS: [Nic; 2] = [Nic::lan("host-1", 101), Nic::lan("host-2", 102)];
+const VIP: Nic = Nic::back("web", 200);
+const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
+const PORT: u16 = 8080;
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("hosts_and_workloads_reach_each_other", reach),
+        step("a_node_port_leads_to_workloads_and_to_hosts", node_ports),
+        step("a_host_port_connects_nothing_but_its_host", isolation),
+        step("a_host_port_survives_a_firewall_reload_and_leaves_nothing", lifetime),
+    ]
+}
+
+/// Two host ports, and a VM on fab2 in the other network.
+struct Site<'a> {
+    tenant: Tenant<'a>,
+    vm: Vm<'a>,
+}
+
+impl<'a> Site<'a> {
+    fn create(lab: &'a Lab, domain: &'a str) -> Result<Self> {
+        for (index, host) in HOSTS.into_iter().enumerate() {
+            let netns = lab.netns(host);
+            output(
+                &netns,
+                &format!("ip address replace {}/64 dev eth0 nodad", own(index)[1]),
+            )?;
+            output(&netns, "sysctl net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1")?;
+        }
+        let objects = [lan(""), back(), router(""), FAR.endpoint(""), host_port(0, "")];
+        let tenant = Tenant::create(lab, domain, "allow", &objects)?;
+        tenant.ctl("fab1", &format!("endpoint attach {domain}/host-1 --host"))?;
+        tenant.apply(&[host_port(1, "binding: {node: fab2, host: true}")])?;
+        let site = Self {
+            tenant,
+            vm: Vm::start(tenant, FAR, "fab2")?,
+        };
+        for router in FAR.router_addresses() {
+            site.vm.netns.ip(&format!("route replace default via {router}"))?;
+        }
+        site.connects("fab2", FAR.addresses(), PORT, "vm", PORTS[1].addresses())?;
+        Ok(site)
+    }
+
+    fn netns(&self, name: &str) -> String {
+        match name {
+            "vm" => self.vm.netns.name.clone(),
+            host => self.tenant.lab.netns(host),
+        }
+    }
+
+    /// Returns the client's address as the server sees it.
+    fn connect(&self, client: &str, to: SocketAddr, server: &str) -> Result<IpAddr> {
+        let listener = inside(&self.netns(server), || Ok(TcpListener::bind(("::", PORT))?))?;
+        let _stream = inside(&self.netns(client), || Ok(TcpStream::connect_timeout(&to, TIMEOUT)?))?;
+        listener.set_nonblocking(true)?;
+        eventually("the server accepts", || Ok(listener.accept()?.1.ip().to_canonical()))
+    }
+
+    fn connects(&self, client: &str, to: [IpAddr; 2], port: u16, server: &str, seen: [IpAddr; 2]) -> Result<()> {
+        to.into_iter().zip(seen).try_for_each(|(to, seen)| {
+            let what = format!("{client} reaches {server} at {to} port {port}");
+            let source = eventually(&what, || self.connect(client, (to, port).into(), server))?;
+            ensure!(source == seen, "{what} from {source}, not from {seen}");
+            Ok(())
+        })
+    }
+
+    fn balance(&self, backends: [IpAddr; 2]) -> Result<()> {
+        let ([ipv4, ipv6], [backend4, backend6]) = (VIP.addresses(), backends);
+        let spec = format!(
+            "addresses: [{ipv4}, '{ipv6}'], ports: [{{port: 80, targetPort: {PORT}, nodePort: 30080}}],
+             backends: {{addresses: [{backend4}, '{backend6}']}}"
+        );
+        self.tenant.apply(&[object("LoadBalancer", "web", &spec)])
+    }
+
+    fn remove(self) -> Result<()> {
+        self.tenant.apply(&[host_port(1, "")])?;
+        self.tenant
+            .ctl("fab1", &format!("endpoint detach {}/host-1", self.tenant.domain))?;
+        HOSTS.into_iter().try_for_each(|host| {
+            eventually(format!("nothing of the host port is left on {host}"), || {
+                for command in ["ip link", "ip rule", "ip -6 rule", "nft list tables"] {
+                    let shown = output(&self.netns(host), command)?;
+                    let traces = ["fabhost", "lookup 79", "inet fabric"];
+                    ensure!(!traces.iter().any(|it| shown.contains(it)), "{shown}");
+                }
+                Ok(())
+            })
+        })
+    }
+}
+
+/// A host's addresses on the underlay.
+fn own(index: usize) -> [IpAddr; 2] {
+    let number = index as u8 + 1;
+    [
+        [192, 0, 2, number].into(),
+        [0x2001, 0xdb8, 9, 0, 0, 0, 0, number.into()].into(),
+    ]
+}
+
+fn host_port(index: usize, extra: &str) -> Object {
+    let [ipv4, ipv6] = own(index);
+    PORTS[index].endpoint(&format!("allowedAddresses: [{ipv4}, '{ipv6}'], {extra}"))
+}
+
+fn reach(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "reach")?;
+    site.connects("fab1", FAR.addresses(), PORT, "vm", PORTS[0].addresses())?;
+    for (index, host) in HOSTS.into_iter().enumerate().take(2) {
+        site.connects("vm", PORTS[index].addresses(), PORT, host, FAR.addresses())?;
+        site.connects("vm", own(index), PORT, host, FAR.addresses())?;
+    }
+    // Hosts still reach each other over the underlay.
+    site.connects("fab1", own(1), PORT, "fab2", own(0))?;
+    site.remove()
+}
+
+fn node_ports(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "node-ports")?;
+    site.balance(FAR.addresses())?;
+    site.connects("fab1", VIP.addresses(), 80, "vm", PORTS[0].addresses())?;
+    for client in HOSTS.into_iter().chain(["vm"]) {
+        site.connects(client, own(0), 30080, "vm", own(0))?;
+    }
+    site.balance(own(1))?;
+    site.connects("vm", VIP.addresses(), 80, "fab2", FAR.addresses())?;
+    site.connects("fab3", own(0), 30080, "fab2", own(0))?;
+    site.connects("fab3", own(1), 30080, "fab2", VIP.addresses())?;
+    site.connects("fab2", VIP.addresses(), 80, "fab2", VIP.addresses())?;
+    let other = "addresses: [10.2.0.201], ports: [{port: 80, nodePort: 30080}], backends: {selector: {}}";
+    let refusal = site.tenant.apply(&[object("LoadBalancer", "x", other)]);
+    contains(&format!("{refusal:?}"), &["node port 30080 belongs to"])?;
+    site.remove()
+}
+
+fn isolation(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "isolated")?;
+    let is_blocked = |client, to: IpAddr, server| {
+        ensure!(
+            site.connect(client, (to, PORT).into(), server).is_err(),
+            "{client} reaches {to}"
+        );
+        Ok(())
+    };
+    // An editor may route the underlay through the host port.
+    let endpoint = format!("allowedAddresses: [192.0.2.0/24, {}]", own(0)[0]);
+    let routes = router("routes: [{prefix: 192.0.2.0/25, via: [10.1.0.101]}]");
+    site.tenant.apply(&[routes, PORTS[0].endpoint(&endpoint)])?;
+    let client = site.netns("fab3");
+    output(&client, "ip route add 10.2.0.0/24 via 192.0.2.1")?;
+    is_blocked("vm", own(2)[0], "fab3")?;
+    is_blocked("fab3", FAR.addresses()[0], "vm")?;
+    output(&client, "ip route delete 10.2.0.0/24")?;
+    let routes = output(&site.netns("fab1"), "ip route show dev fabhost")?;
+    ensure!(
+        routes.contains("10.2.0.0/24") && !routes.contains("192.0.2."),
+        "{routes}"
+    );
+    inside(&site.vm.netns.name, || {
+        Ok(std::net::UdpSocket::bind("0.0.0.0:0")?.send_to(&[0; 64], (own(0)[0], 4789))?)
+    })?;
+    eventually("the host has counted the drops", || {
+        let rules = output(&site.netns("fab1"), "nft list table inet fabric")?;
+        ensure!(rules.contains("counter") && !rules.contains("packets 0 "), "{rules}");
+        Ok(())
+    })?;
+
+    // Another domain's gateway follows the host's routes, but not into this domain.
+    let (guest, gateway) = (
+        Nic::lan("guest", 11),
+        object("Gateway", "out", "router: core, mode: host"),
+    );
+    let core = object("Router", "core", "networks: [lan]");
+    let spare = Nic::lan("spare", 12).endpoint("");
+    let other = Tenant::create(
+        lab,
+        "other",
+        "allow",
+        &[lan(""), core, gateway, guest.endpoint(""), spare],
+    )?;
+    let vm = Vm::start(other, guest, "fab1")?;
+    vm.netns.ip("route replace default via 10.1.0.1")?;
+    eventually("the gateway refuses the route", || {
+        let _ = inside(&vm.netns.name, || {
+            Ok(TcpStream::connect_timeout(&(FAR.addresses()[0], PORT).into(), TIMEOUT)?)
+        });
+        ensure!(other.dropped("fab1", guest, "no_route")? + other.dropped("fab1", guest, "unroutable")? > 0);
+        Ok(())
+    })?;
+    let refusal = other.ctl("fab1", "endpoint attach other/spare --host");
+    contains(&format!("{refusal:?}"), &["only one host port", "isolated/host-1"])?;
+    let clash = "network: underlay, addresses: [192.0.2.77]";
+    other.apply(&[
+        object("Network", "underlay", "subnets: [192.0.2.0/24]"),
+        object("Endpoint", "clash", clash),
+    ])?;
+    let refusal = other.ctl("fab3", "endpoint attach other/clash --host");
+    contains(&format!("{refusal:?}"), &["overlaps 192.0.2.0/24"])?;
+    site.remove()
+}
+
+fn lifetime(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "lasting")?;
+    site.balance(FAR.addresses())?;
+    let works = || site.connects("fab3", own(0), 30080, "vm", own(0));
+    for damage in ["nft flush ruleset", "ip link delete fabhost"] {
+        works()?;
+        output(&site.netns("fab1"), damage)?;
+    }
+    works()?;
+    lab.sh(&["kill", "fab1"])?;
+    let without_daemon = works();
+    lab.sh(&["start", "fab1"])?;
+    without_daemon.and_then(|()| works())?;
+    site.remove()
+}
