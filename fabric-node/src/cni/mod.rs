@@ -69,6 +69,8 @@ async fn run(command: &str, input: Value) -> Result<Option<Value>, Failure> {
         domain: config.domain.clone(),
         network: config.network.clone(),
         labels: config.labels.clone(),
+        endpoint_prefix: config.endpoint_prefix.clone(),
+        description: config.description.clone(),
         client: network::client(config.api.as_deref()).map_err(invalid)?,
     };
     let plugin = Plugin { config, network };

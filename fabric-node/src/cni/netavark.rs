@@ -110,6 +110,8 @@ impl Network {
             name: self.name.clone(),
             domain: name("domain", domain)?,
             network: name("network", network)?,
+            endpoint_prefix: None,
+            description: None,
             client: client(api.as_deref())?,
         })
     }

@@ -27,6 +27,8 @@ pub(super) struct ContainerNetwork {
     pub(super) domain: Label,
     pub(super) network: Label,
     pub(super) labels: BTreeMap<String, Value>,
+    pub(super) endpoint_prefix: Option<String>,
+    pub(super) description: Option<String>,
     pub(super) client: Client,
 }
 
@@ -61,6 +63,9 @@ impl ContainerNetwork {
         let mut spec = json!({
             "network": self.network, "labels": self.labels, "container": container, "mac": requested.mac, "addresses": requested.addresses
         });
+        if let Some(description) = &self.description {
+            spec["description"] = json!(description);
+        }
         if node.cluster_version >= Some(ALIASES_SINCE) {
             let names = requested.names.iter().filter_map(|it| it.parse().ok());
             spec["aliases"] = json!(BTreeSet::<DnsName>::from_iter(names.take(ALIASES_MAX)));
@@ -103,10 +108,14 @@ impl ContainerNetwork {
         self.client.get("/v1/node").await
     }
 
-    /// Starts with the short container ID that runtimes show.
+    /// By default, it starts with the short container ID that runtimes show.
     pub(super) fn endpoint_name(&self, attachment: &Attachment, node: &str) -> String {
         let hash = Sha256::digest([node, &self.name, &attachment.id, &attachment.ifname].join("\0"));
-        let short = attachment.id.chars().take(12).map(|c| {
+        let (prefix, length) = self
+            .endpoint_prefix
+            .as_ref()
+            .map_or((&attachment.id, 12), |it| (it, 50));
+        let short = prefix.chars().take(length).map(|c| {
             if c.is_ascii_alphanumeric() {
                 c.to_ascii_lowercase()
             } else {

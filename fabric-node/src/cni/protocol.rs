@@ -38,6 +38,9 @@ pub(super) struct Config {
     pub(super) network: Label,
     #[serde(default)]
     pub(super) labels: BTreeMap<String, Value>,
+    /// Starts the endpoint's name, in place of the container ID.
+    pub(super) endpoint_prefix: Option<String>,
+    pub(super) description: Option<String>,
     pub(super) api: Option<String>,
     pub(super) prev_result: Option<Success>,
     #[serde(rename = "cni.dev/valid-attachments")]
