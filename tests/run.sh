@@ -51,7 +51,7 @@ select_stages() {
     ((${#suites[@]})) || die "cargo lists no test suite"
     # The soak test has deadlines, so it follows the stages that run in the background.
     all+=(kernels ansible scenarios bgp/traffic demo guide console clippy soak ${FABRIC_LONG:+openapi libvirt runtimes nics guests})
-    [[ -z ${FABRIC_LONG:-} ]] || all+=(bgp/{demo,soak} openstack/{demo,driver,tempest,ansible})
+    [[ -z ${FABRIC_LONG:-} ]] || all+=(bgp/{demo,soak} openstack/{demo,driver,tempest,ansible} kubernetes/{demo,cluster,ansible})
     selected=()
     for name in "${all[@]}"; do
         if [[ -z $1 || $1 == "$name" || $1 == "${name%/*}" ]] || { [[ $1 == lint ]] && is_lint "$name"; }; then
@@ -68,12 +68,14 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
-        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests|bgp/.*|openstack/.*)$ ]] || daemon=yes
+        [[ ! $name =~ ^(scenarios|soak|demo|guide|console|ansible|openapi|libvirt|runtimes|nics|guests|bgp/.*|openstack/.*|kubernetes/.*)$ ]] || daemon=yes
     done
     # Cargo builds a crate's programs along with any of its integration tests.
     [[ -z $daemon ]] || flags[--test=process]=1
     ((${#flags[@]} == 0)) || build_tests "${!flags[@]}" >"$logs/executables" || return
-    [[ -z $daemon || $FABRIC_BIN != "$target/release" ]] || cargo build --release --locked -p fabric-node
+    [[ -n $daemon && $FABRIC_BIN == "$target/release" ]] || return 0
+    cargo build --release --locked -p fabric-node || return
+    [[ ! " ${selected[*]}" =~ \ (guests|kubernetes/) ]] || cargo build --release --locked -p fabric-kube
 }
 
 # run_suite STAGE [ARGUMENT…]
@@ -110,6 +112,9 @@ run_openstack_demo() { privileged openstack_demo; }
 run_openstack_driver() { privileged tests/openstack/run.sh; }
 run_openstack_tempest() { privileged tests/openstack/tempest.sh; }
 run_openstack_ansible() { privileged tests/ansible/neutron.sh; }
+run_kubernetes_demo() { privileged kubernetes_demo; }
+run_kubernetes_cluster() { privileged tests/kubernetes/run.sh; }
+run_kubernetes_ansible() { privileged tests/ansible/kubernetes.sh; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 
 soak() { PYTHONPATH=tests python3 -B -m soak; }
@@ -119,6 +124,8 @@ bgp_soak() { PYTHONPATH=tests python3 -B -m soak --bgp --seconds 300; }
 bgp_demo() { deploy/lab.sh --id "t$$-bgp" bgp; }
 
 openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
+
+kubernetes_demo() { deploy/lab.sh --id "t$$-kube" kubernetes; }
 
 demo() {
     local id="t$$-demo" status=0

@@ -16,7 +16,8 @@ dependency_order() {
     found=$(cargo metadata --no-deps --locked --format-version 1 | jq -r '
         {"membership": [], "overlay": ["membership"], "datapath-common": [],
          "datapath": ["datapath-common", "overlay", "membership"],
-         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": ["membership"]} as $may
+         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": ["membership"],
+         "fabric-kube": ["overlay", "membership"]} as $may
         | .packages[] | .name as $name
         | .dependencies[] | select(.path) | .name | select(. as $on | ($may[$name] // []) | index($on) | not)
         | "\($name) must not depend on \(.)"') || return 1
@@ -25,13 +26,13 @@ dependency_order() {
 
 unsafe_only_in_datapath() {
     local manifest found=0
-    for manifest in membership overlay fabric-node tests; do
+    for manifest in membership overlay fabric-node deploy/kubernetes tests; do
         if ! grep -A1 '^\[lints\]' "$manifest/Cargo.toml" | grep -q '^workspace = true'; then
             echo "$manifest/Cargo.toml does not take the workspace's lints, which forbid unsafe"
             found=1
         fi
     done
-    ! grep -rnE --include='*.rs' '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node tests || found=1
+    ! grep -rnE --include='*.rs' '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node deploy/kubernetes tests || found=1
     return "$found"
 }
 

@@ -1,0 +1,249 @@
+//! The state that rendering reads, and which renderings a change of it outdates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::{self as core, ObjectReference, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::{Resource, ResourceExt};
+
+use crate::domain::{Domain, ENDPOINT, Id, Stored};
+use crate::names::NODE_LABEL;
+use crate::pod::{Labels, Pod};
+
+/// The name of a namespaced object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// What a group of Fabric objects is rendered from, in the order in which they are applied.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Node(String),
+    /// By the description of its endpoint.
+    Pod(String),
+    Policy(Name),
+    /// The policy that allows what no NetworkPolicy isolates. It follows them, so that a first start opens no pod.
+    Default,
+    Service(Name),
+}
+
+/// An object that was created, changed or deleted.
+#[derive(Debug)]
+pub struct Update<K> {
+    pub object: Box<K>,
+    pub is_deleted: bool,
+}
+
+/// A change on either side.
+#[derive(Debug)]
+pub enum Change {
+    Namespace(Update<core::Namespace>),
+    Node(Update<core::Node>),
+    Pod(Update<core::Pod>),
+    Policy(Update<NetworkPolicy>),
+    Service(Update<Service>),
+    Slice(Update<EndpointSlice>),
+    Fabric(Id, Option<Stored>),
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Node {
+    pub(crate) reference: ObjectReference,
+    /// The name of its Fabric node.
+    pub(crate) host: String,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+}
+
+/// The Kubernetes objects, and the Fabric domain.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    pub(crate) namespaces: BTreeMap<String, Labels>,
+    pub(crate) nodes: BTreeMap<String, Node>,
+    pub(crate) pods: BTreeMap<String, Pod>,
+    /// For each label of a named port: how many pods have each number.
+    pub(crate) named_ports: BTreeMap<String, BTreeMap<String, usize>>,
+    pub(crate) policies: BTreeMap<Name, NetworkPolicy>,
+    pub(crate) services: BTreeMap<Name, Service>,
+    /// By service, and then by their own name.
+    pub(crate) slices: BTreeMap<Name, BTreeMap<String, EndpointSlice>>,
+    /// The external addresses of the Services of type LoadBalancer.
+    pub(crate) assigned: BTreeMap<Name, Vec<IpAddr>>,
+    pub(crate) domain: Domain,
+    /// The sources that must be rendered again.
+    pub outdated: BTreeSet<Source>,
+}
+
+impl Name {
+    fn of(object: &impl ResourceExt) -> Self {
+        Self {
+            namespace: object.namespace().unwrap_or_default(),
+            name: object.name_any(),
+        }
+    }
+}
+
+impl<K> Update<K> {
+    fn current(self) -> Option<K> {
+        (!self.is_deleted).then_some(*self.object)
+    }
+}
+
+impl Cluster {
+    /// `network` is the Network of the pods.
+    #[must_use]
+    pub fn new(network: &str) -> Self {
+        let mut cluster = Self::default();
+        cluster.domain.network = network.to_owned();
+        cluster.outdate_all();
+        cluster
+    }
+
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Namespace(it) => {
+                let (name, labels) = (it.object.name_any(), it.current().map(|it| it.labels().clone()));
+                if set(&mut self.namespaces, name, labels) {
+                    self.outdate_policies();
+                }
+            }
+            Change::Node(it) => {
+                let name = it.object.name_any();
+                if set(&mut self.nodes, name.clone(), it.current().as_ref().map(node)) {
+                    self.outdated.insert(Source::Node(name));
+                    self.outdate_users_of_nodes();
+                }
+            }
+            Change::Pod(it) => self.set_pod(Pod::description(&it.object), it.current().as_ref().and_then(Pod::new)),
+            Change::Policy(it) => {
+                let name = Name::of(&*it.object);
+                if set(&mut self.policies, name.clone(), it.current()) {
+                    let crowded = self.pods.iter().filter(|(_, it)| it.has_too_many_labels());
+                    self.outdated.extend(crowded.map(|(key, _)| Source::Pod(key.clone())));
+                    self.outdated.insert(Source::Policy(name));
+                }
+            }
+            Change::Service(it) => {
+                let name = Name::of(&*it.object);
+                set(&mut self.services, name.clone(), it.current());
+                self.outdated.insert(Source::Service(name));
+            }
+            Change::Slice(it) => self.set_slice(it),
+            Change::Fabric(id, object) => self.set_fabric(&id, object),
+        }
+    }
+
+    pub(crate) fn outdate_all(&mut self) {
+        self.outdated.insert(Source::Default);
+        self.outdated.extend(self.nodes.keys().cloned().map(Source::Node));
+        self.outdated.extend(self.pods.keys().cloned().map(Source::Pod));
+        self.outdate_users_of_nodes();
+    }
+
+    fn outdate_policies(&mut self) {
+        self.outdated.extend(self.policies.keys().cloned().map(Source::Policy));
+    }
+
+    fn outdate_users_of_nodes(&mut self) {
+        self.outdate_policies();
+        self.outdated.extend(self.services.keys().cloned().map(Source::Service));
+    }
+
+    /// The object that events about a source refer to.
+    pub(crate) fn reference(&self, source: &Source) -> Option<ObjectReference> {
+        match source {
+            Source::Node(name) => self.nodes.get(name).map(|it| it.reference.clone()),
+            Source::Pod(key) => self.pods.get(key).map(|it| it.reference.clone()),
+            Source::Policy(name) => self.policies.get(name).map(reference),
+            Source::Service(name) => self.services.get(name).map(reference),
+            Source::Default => None,
+        }
+    }
+
+    fn set_pod(&mut self, key: String, pod: Option<Pod>) {
+        if self.pods.get(&key) == pod.as_ref() {
+            return;
+        }
+        let mut has_new_numbers = false;
+        for (label, number) in pod.iter().flat_map(|it| it.named_ports.clone()) {
+            let count = self.named_ports.entry(label).or_default().entry(number).or_default();
+            has_new_numbers |= *count == 0;
+            *count += 1;
+        }
+        // A rule for a number that no pod has is harmless, and goes with the policy's next rendering.
+        for (label, number) in self.pods.remove(&key).into_iter().flat_map(|it| it.named_ports) {
+            let numbers = self.named_ports.entry(label).or_default();
+            numbers.entry(number).and_modify(|count| *count -= 1);
+            numbers.retain(|_, count| *count > 0);
+        }
+        if has_new_numbers {
+            self.outdate_policies();
+        }
+        set(&mut self.pods, key.clone(), pod);
+        self.outdated.insert(Source::Pod(key));
+    }
+
+    fn set_slice(&mut self, update: Update<EndpointSlice>) {
+        let Name { namespace, name: own } = Name::of(&*update.object);
+        let Some(name) = update.object.labels().get("kubernetes.io/service-name").cloned() else {
+            return;
+        };
+        let service = Name { namespace, name };
+        let mut slices = self.slices.remove(&service).unwrap_or_default();
+        set(&mut slices, own, update.current());
+        set(
+            &mut self.slices,
+            service.clone(),
+            Some(slices).filter(|it| !it.is_empty()),
+        );
+        self.outdated.insert(Source::Service(service));
+    }
+
+    fn set_fabric(&mut self, id: &Id, object: Option<Stored>) {
+        let previous = self.domain.set(id, object);
+        let current = self.domain.get(id);
+        let Some(either) = current.or(previous.as_ref()) else {
+            return;
+        };
+        if let Some(description) = either.container() {
+            self.outdated.insert(Source::Pod(description.to_owned()));
+        } else if id.kind != ENDPOINT {
+            if current.map(|it| &it.spec) != previous.as_ref().map(|it| &it.spec) {
+                self.outdate_all();
+            }
+        } else if either.is_rendered() && current != previous.as_ref() {
+            self.outdated.extend(self.nodes.keys().cloned().map(Source::Node));
+            self.outdate_policies();
+        }
+    }
+}
+
+/// A reference that stays the same while the object changes.
+pub(crate) fn reference(object: &impl Resource<DynamicType = ()>) -> ObjectReference {
+    object.object_ref(&())
+}
+
+fn node(node: &core::Node) -> Node {
+    let name = node.name_any();
+    let addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
+    let addresses = addresses.filter(|it| it.type_.ends_with("IP"));
+    let host = node.annotations().get(NODE_LABEL).map(String::as_str);
+    Node {
+        reference: reference(node),
+        host: host.or(name.split('.').next()).unwrap_or_default().to_owned(),
+        addresses: addresses.filter_map(|it| it.address.parse().ok()).collect(),
+    }
+}
+
+/// Sets or removes an entry, and returns whether that changes it.
+fn set<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> bool {
+    let changes = map.get(&key) != value.as_ref();
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+    changes
+}

@@ -1,0 +1,36 @@
+//! Runs a Kubernetes cluster on one Fabric domain, through Fabric's REST API.
+//!
+//! Start at [`render`], which turns the [`cluster`] state into Fabric objects without any I/O. [`controller`] watches
+//! both sides and applies the result. [`cni`] gives new pods their labels.
+
+pub mod cluster;
+pub mod cni;
+pub mod controller;
+pub mod domain;
+mod fabric;
+mod names;
+pub mod pod;
+pub mod pool;
+pub mod render;
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+
+/// Connects with a kubeconfig file, or else as the service account of the pod that it runs in.
+async fn connect(kubeconfig: Option<&Path>) -> anyhow::Result<kube::Client> {
+    let config = match kubeconfig {
+        Some(path) => {
+            // A parser's error may quote the file, which holds a token.
+            let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+            let file = Kubeconfig::from_yaml(&text)
+                .and_then(|_| Kubeconfig::read_from(path))
+                .ok();
+            let file = file.with_context(|| format!("{} is not a valid kubeconfig", path.display()))?;
+            kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?
+        }
+        None => kube::Config::incluster().context("pass --kubeconfig")?,
+    };
+    Ok(config.try_into()?)
+}

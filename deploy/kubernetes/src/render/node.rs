@@ -1,0 +1,65 @@
+//! Renders a Node's host port, and the policy that lets the node and its own pods reach each other.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde_json::json;
+
+use super::selector::Selector;
+use super::{Priority, Rendered};
+use crate::cluster::Cluster;
+use crate::domain::{ENDPOINT, Id, POLICY};
+use crate::names::{self, NODE_LABEL};
+
+/// All but Kubernetes' default range of node ports, through which an isolated pod could reach other pods.
+const HOST_PORTS: [&str; 2] = ["1-29999", "32768-65535"];
+
+pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
+    let (node, id, mut rendered) = (cluster.nodes.get(name)?, host_port(name), Rendered::default());
+    let (description, label) = (format!("Node {}", names::label_value(name)), names::label_value(name));
+    let endpoint = json!({
+        "description": description,
+        "network": cluster.domain.network,
+        "labels": {NODE_LABEL: label},
+        "allowedAddresses": node.addresses,
+        "binding": {"node": node.host, "host": true},
+    });
+    rendered.add(id.clone(), endpoint);
+
+    // The clients of node ports have the node's own address, so only that of the host port is admitted.
+    let own = Vec::from_iter(addresses(cluster, name).iter().copied().map(IpNet::from));
+    let all = Vec::from_iter(node.addresses.iter().copied().map(IpNet::from).chain(own.clone()));
+    let policy = json!({
+        "description": format!("{description} and its own pods"),
+        "priority": Priority::OwnNode as u16,
+        "appliesTo": Selector::default().with(NODE_LABEL, &label),
+        "ingress": [{"action": "allow", "from": {"cidrs": own}}],
+        "egress": [
+            {"action": "allow", "to": {"cidrs": all}, "protocol": "tcp", "ports": HOST_PORTS},
+            {"action": "allow", "to": {"cidrs": all}, "protocol": "udp", "ports": HOST_PORTS},
+            {"action": "allow", "to": {"cidrs": all}, "protocol": "icmp"},
+        ],
+    });
+    rendered.add(Id::new(POLICY, &id.name), policy);
+
+    let detached = cluster.domain.get(&id).filter(|it| it.status.attachment.is_none());
+    let conditions = detached.into_iter().flat_map(|it| &it.status.conditions);
+    let failures = conditions.filter(|it| matches!(&*it.reason, "UnknownNode" | "PortWaiting"));
+    rendered
+        .problems
+        .extend(failures.map(|it| format!("the node has no host port: {}", it.message)));
+    Some(rendered)
+}
+
+/// The addresses from which a node's processes connect to pods.
+pub(super) fn addresses<'a>(cluster: &'a Cluster, name: &str) -> &'a [IpAddr] {
+    cluster
+        .domain
+        .get(&host_port(name))
+        .map_or(&[], |it| &it.status.addresses)
+}
+
+/// No namespace has a dot, so the hash differs from that of every NetworkPolicy.
+fn host_port(name: &str) -> Id {
+    Id::new(ENDPOINT, names::object_name(".node", name).trim_start_matches('-'))
+}

@@ -1,0 +1,239 @@
+//! Services.
+
+use serde_json::{Value, json};
+
+use super::{Site, items, pod, read, yaml};
+
+const CLIENT: &str = "10.244.0.10";
+const OUTSIDE: &str = "198.51.100.7";
+
+/// Pods at 10.244.0.10 to 10.244.0.13.
+fn site() -> Site {
+    let mut site = Site::with_nodes();
+    for number in 10..14 {
+        let addresses = json!([format!("10.244.0.{number}"), format!("fd00:244::{number}")]);
+        site.start(
+            &pod("x", &format!("p{number}"), "fab1", &json!({}), &json!([])),
+            &addresses,
+        );
+    }
+    site
+}
+
+fn service(name: &str, number: u8, extra: &str) -> Value {
+    let mut spec = yaml(&format!(
+        "{{clusterIPs: [10.96.0.{number}], ports: [{{name: http, port: 80}}]}}"
+    ));
+    spec.as_object_mut()
+        .unwrap()
+        .extend(yaml(extra).as_object().cloned().unwrap());
+    json!({"kind": "Service", "metadata": {"namespace": "x", "name": name}, "spec": spec})
+}
+
+fn slice(name: &str, ports: &str, endpoints: &str) -> Value {
+    json!({
+        "kind": "EndpointSlice",
+        "metadata": {"namespace": "x", "name": name, "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": if endpoints.contains("::") { "IPv6" } else { "IPv4" },
+        "ports": yaml(ports),
+        "endpoints": yaml(endpoints),
+    })
+}
+
+#[test]
+fn recorded_services_lead_to_their_ready_backends() {
+    let (mut site, recorded) = (Site::new(), read("recorded.json"));
+    let of = |kind: &'static str| items(&recorded["items"]).filter(move |it| it["kind"] == kind);
+    for object in items(&recorded["items"]) {
+        let addresses = Value::from_iter(items(&object["status"]["podIPs"]).map(|it| it["ip"].clone()));
+        if object["kind"] == "Pod" {
+            site.start(object, &addresses)
+        } else {
+            site.set(object)
+        }
+    }
+    let (model, mut checked) = (site.model(), 0);
+    for slice in of("EndpointSlice") {
+        let (metadata, is_ipv6) = (&slice["metadata"], slice["addressType"] == "IPv6");
+        let name = (
+            &metadata["namespace"],
+            &metadata["labels"]["kubernetes.io/service-name"],
+        );
+        let service = of("Service")
+            .find(|it| (&it["metadata"]["namespace"], &it["metadata"]["name"]) == name)
+            .unwrap();
+        let mut addresses = items(&service["spec"]["clusterIPs"]).filter_map(Value::as_str);
+        let Some(address) = addresses.find(|it| *it != "None" && it.contains(':') == is_ipv6) else {
+            continue;
+        };
+        for port in items(&service["spec"]["ports"]) {
+            let target = items(&slice["ports"])
+                .find(|it| it["name"].as_str().unwrap_or("") == port["name"].as_str().unwrap_or(""));
+            let port = format!("{}/{}", port["protocol"].as_str().unwrap().to_lowercase(), port["port"]);
+            let paths = model.paths(if is_ipv6 { "fd00:244::9:2" } else { "10.244.9.2" }, address, &port);
+            let mut found = Vec::from_iter(
+                paths
+                    .iter()
+                    .filter(|it| it.reason.is_none())
+                    .map(|it| (json!(it.tuple.destination.ip()), json!(it.tuple.destination.port()))),
+            );
+            let ready = items(&slice["endpoints"]).filter(|it| it["conditions"]["ready"] == true);
+            let mut wanted =
+                Vec::from_iter(ready.map(|it| (it["addresses"][0].clone(), target.unwrap()["port"].clone())));
+            [&mut found, &mut wanted]
+                .into_iter()
+                .for_each(|it| it.sort_by_key(|it| it.0.to_string()));
+            assert_eq!(found, wanted, "{name:?} {port}");
+            checked += wanted.len();
+        }
+    }
+    assert!(checked >= 3, "{checked}");
+}
+
+#[test]
+fn terminating_backends_serve_only_while_none_is_ready() {
+    let mut site = site();
+    site.set(&service("web", 1, "{}"));
+    let others = "{addresses: [10.244.0.12], conditions: {ready: false, serving: true, terminating: true}},
+                  {addresses: [10.244.0.13], conditions: {ready: false, serving: false, terminating: true}}";
+    for (conditions, expected) in [("{}", "10.244.0.11:8080"), ("{ready: false}", "10.244.0.12:8080")] {
+        let endpoints = format!("[{{addresses: [10.244.0.11], conditions: {conditions}}}, {others}]");
+        site.set(&slice("a", "[{name: http, port: 8080}]", &endpoints));
+        assert_eq!(site.model().servers(CLIENT, "10.96.0.1", "tcp/80"), expected);
+    }
+    site.update(&slice("a", "[]", "[]"), true);
+    assert_eq!(
+        site.model().paths(CLIENT, "10.96.0.1", "tcp/80")[0].reason,
+        Some("no_backend")
+    );
+}
+
+#[test]
+fn each_port_and_family_has_its_own_backends() {
+    let mut site = site();
+    let ports = "[{name: http, port: 80, nodePort: 30080}, {name: dns, port: 53, protocol: UDP}]";
+    site.set(&service(
+        "web",
+        1,
+        &format!("{{clusterIPs: ['fd00:96::1', 10.96.0.1], ports: {ports}}}"),
+    ));
+    site.set(&slice(
+        "a",
+        "[{name: http, port: 8080}]",
+        "[{addresses: [10.244.0.11]}, {addresses: [192.0.2.2]}]",
+    ));
+    site.set(&slice(
+        "b",
+        "[{name: http, port: 8080}]",
+        "[{addresses: ['fd00:244::12']}]",
+    ));
+    site.set(&slice("c", "[{name: dns, port: 5353}]", "[{addresses: [10.244.0.13]}]"));
+    let model = site.model();
+    assert_eq!(
+        model.servers(CLIENT, "10.96.0.1", "tcp/80"),
+        "10.244.0.11:8080 192.0.2.2:8080"
+    );
+    assert_eq!(
+        model.servers("fd00:244::10", "fd00:96::1", "tcp/80"),
+        "[fd00:244::12]:8080"
+    );
+    assert_eq!(model.servers(CLIENT, "10.96.0.1", "udp/53"), "10.244.0.13:5353");
+    assert_eq!(site.problems(), "");
+}
+
+#[test]
+fn external_addresses_are_kept_and_reused() {
+    let mut site = site();
+    let (first, mut web) = (
+        service("a", 2, "{type: LoadBalancer}"),
+        service("web", 1, "{type: LoadBalancer}"),
+    );
+    web["status"] = yaml("{loadBalancer: {ingress: [{ip: 203.0.113.17}]}}");
+    site.set(&slice(
+        "a",
+        "[{name: http, port: 8080}]",
+        "[{addresses: [10.244.0.11]}]",
+    ));
+    for service in [&first, &service("b", 3, "{type: LoadBalancer}"), &web] {
+        site.set(service);
+    }
+    assert_eq!(
+        site.model().servers(OUTSIDE, "203.0.113.17", "tcp/80"),
+        "10.244.0.11:8080"
+    );
+    assert_eq!(
+        site.problems(),
+        "the pool of the domain's gateway has no free IPv4 address"
+    );
+    site.update(&first, true);
+    assert_eq!(site.problems(), "");
+    site.set(&service("web", 1, "{type: LoadBalancer, loadBalancerIP: 203.0.113.18}"));
+    assert_eq!(
+        site.problems(),
+        "loadBalancerIP 203.0.113.18 is not a free address of the gateway's pool"
+    );
+    site.set(&service("web", 1, "{type: LoadBalancer, loadBalancerIP: 203.0.113.19}"));
+    assert_eq!(
+        site.model().servers(OUTSIDE, "203.0.113.19", "tcp/80"),
+        "10.244.0.11:8080"
+    );
+}
+
+#[test]
+fn unsupported_settings_are_reported_and_the_rest_is_served() {
+    for (extra, backend, problem) in [
+        (
+            "{ports: [{name: http, port: 80}, {name: s, port: 9, protocol: SCTP}]}",
+            "",
+            "SCTP",
+        ),
+        ("{internalTrafficPolicy: Local}", "", "internalTrafficPolicy"),
+        (
+            "{type: NodePort, externalTrafficPolicy: Local}",
+            "",
+            "externalTrafficPolicy",
+        ),
+        (
+            "{type: LoadBalancer, loadBalancerSourceRanges: [192.0.2.0/24]}",
+            "",
+            "loadBalancerSourceRanges",
+        ),
+        ("{externalIPs: [198.51.100.1]}", "", "not in the gateway's pool"),
+        ("{}", ", {addresses: [198.51.100.1]}", "neither nodes nor"),
+    ] {
+        let mut site = site();
+        site.set(&service("web", 1, extra));
+        site.set(&slice(
+            "a",
+            "[{name: http, port: 8080}]",
+            &format!("[{{addresses: [10.244.0.11]}}{backend}]"),
+        ));
+        assert!(site.problems().contains(problem), "{extra}");
+        let model = site.model();
+        assert_eq!(
+            model.servers(CLIENT, "10.96.0.1", "tcp/80"),
+            "10.244.0.11:8080",
+            "{extra}"
+        );
+        assert!(!model.connects(OUTSIDE, "203.0.113.17", "tcp/80"), "{extra}");
+    }
+}
+
+#[test]
+fn a_service_with_too_many_backends_keeps_some_of_each_family() {
+    let mut site = site();
+    site.set(&service("web", 1, "{clusterIPs: [10.96.0.1, 'fd00:96::1']}"));
+    for (name, prefix) in [("a", "10.244."), ("b", "fd00:244::1234:5678:")] {
+        let separator = &prefix[prefix.len() - 1..];
+        let endpoints =
+            (0..900).map(|it| format!("{{addresses: ['{prefix}{}{separator}{}']}}", 10 + it / 200, it % 200));
+        let endpoints = format!("[{}]", Vec::from_iter(endpoints).join(", "));
+        site.set(&slice(name, "[{name: http, port: 8080}]", &endpoints));
+    }
+    assert!(site.problems().contains("too many backends"));
+    site.model();
+    let balancer = site.objects.values().find(|it| it["kind"] == "LoadBalancer").unwrap();
+    let backends = items(&balancer["spec"]["backends"]["addresses"]);
+    let (ipv6, ipv4): (Vec<_>, Vec<_>) = backends.partition(|it| it.to_string().contains(':'));
+    assert!(ipv4.len() > 150 && ipv6.len() > 150, "{} {}", ipv4.len(), ipv6.len());
+}
