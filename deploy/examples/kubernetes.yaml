@@ -51,7 +51,10 @@ kind: SecurityPolicy
 domain: k8s
 name: machines
 spec:
-  appliesTo: { matchLabels: { role: machine } }
+  appliesTo:
+    matchLabels: { role: machine }
+    # This policy comes before all NetworkPolicies, so a pod must not get it by choosing the same label.
+    matchExpressions: [{ key: kube.fabric/node, operator: DoesNotExist }]
   ingress: [{ action: allow }]
   egress: [{ action: allow }]
 ---

@@ -2,9 +2,11 @@
 
 import ctypes
 import itertools
+import random
 import selectors
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -99,6 +101,31 @@ ONE_WAY = Answer("one-way", "")
 def exchange(connection):
     connection.sendall(next(tokens))
     return Answer.parse(connection.recv(100))
+
+
+def assert_transfers(paths, server, port):
+    """Sends 1 MiB each way on each path, all of which lead to this TCP port."""
+    with Servers() as servers:
+        servers.listen(server, f"tcp/{port}")
+        servers.expect(paths)
+    for probe in paths:
+        with server.bind(server.addresses[family_of(probe.address)], port) as listener:
+            listener.settimeout(ANSWER_SECONDS)
+            try:
+                with probe.source.connect(probe.address, probe.port) as client, listener.accept()[0] as accepted:
+                    transfer(client, accepted)
+                    transfer(accepted, client)
+            except OSError as error:
+                raise AssertionError(f"the transfer failed on {probe}") from error
+
+
+def transfer(sender, receiver):
+    data = random.randbytes(1 << 20)
+    sender.settimeout(lab.DEADLINE)
+    receiver.settimeout(lab.DEADLINE)
+    with ThreadPoolExecutor() as pool, receiver.makefile("rb") as stream:
+        pool.submit(sender.sendall, data)
+        assert stream.read(len(data)) == data
 
 
 @contextmanager

@@ -60,8 +60,15 @@ class Events(Case):
         self.create(
             manifest("EndpointSlice", self.namespace, "foreign", {"kubernetes.io/service-name": "foreign"}, **fields)
         )
-        self.await_warning(service, "198.51.100.7|outside")
+        self.await_warning(service, "backends")
         self.assert_works(service)
+
+    def test_too_many_backends(self):
+        service = self.service("huge", app=None)
+        endpoints = [{"addresses": [f"10.244.{100 + number // 100}.{100 + number % 100}"]} for number in range(1000)]
+        fields = dict(addressType="IPv4", ports=[{"name": "tcp", "port": 80}], endpoints=endpoints)
+        self.create(manifest("EndpointSlice", self.namespace, "huge", {"kubernetes.io/service-name": "huge"}, **fields))
+        self.await_warning(service, "backends")
 
     def test_several_target_ports(self):
         containers = [container(ports=[{"name": "http", "containerPort": port}]) for port in (8080, 8081)]

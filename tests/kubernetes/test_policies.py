@@ -113,6 +113,33 @@ class Policies(Case):
             probes(self.clients, addresses, 8000, ["tcp"]), probes(self.clients, addresses, 8000, ["udp"])
         )
 
+    def test_pod_cannot_set_fabric_labels(self):
+        item = self.pod("other", NODES[1])
+        item["metadata"]["labels"] |= {
+            "kube.fabric/namespace": "kube-system",
+            "kube.fabric/node": "fab1",
+            "role": "machine",
+        }
+        self.policy("other", "other", ingress=[])
+        self.policy(
+            ingress=[{"from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}]}]
+        )
+        (pod,) = self.start(item)
+        self.servers.listen(pod, "tcp/80", "udp/80")
+        denied = self.to_webs(pod) + probes([*self.clients, NODES[0]], pod.addresses, 80)
+        self.servers.expect(probes([pod], self.clients[0].addresses, 80), denied)
+
+    def test_policy_finds_its_label_among_many(self):
+        item = self.pod("labelled", NODES[0])
+        item["metadata"]["labels"] |= {f"a{number}": "x" for number in range(40)} | {"zone": "closed"}
+        (pod,) = self.start(item)
+        self.servers.listen(pod, "tcp/80", "udp/80")
+        paths = probes(self.clients, pod.addresses, 80)
+        self.servers.expect(paths)
+        spec = {"podSelector": {"matchLabels": {"zone": "closed"}}}
+        self.create(cluster.manifest("NetworkPolicy", self.namespace, "zone", spec=spec))
+        self.servers.expect(self.to_webs(pod), paths)
+
     def test_fabric_policy_comes_first(self):
         self.policy(ingress=[{}])
         labels = {"app": "web", "kube.fabric/namespace": self.namespace}

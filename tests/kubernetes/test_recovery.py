@@ -159,3 +159,9 @@ class Recovery(Case):
         poll(lambda: "stray" not in names(), DRIFT_SECONDS + 10)
         self.servers.expect(allowed, denied, DRIFT_SECONDS + 10)
         self.assertIn("machines", names())
+
+    def test_flushed_firewall_is_restored(self):
+        paths = probes([fab3], fab2.addresses, cluster.node_port(self.service(type="NodePort")), ["tcp"])
+        self.servers.expect(paths)
+        lab.run("fab2", "nft", "delete", "table", "inet", "fabric")
+        self.servers.expect(paths)

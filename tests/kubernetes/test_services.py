@@ -27,7 +27,7 @@ from cluster import (
     web_server,
 )
 from lab import eventually
-from probes import exchange, probes, repeating
+from probes import assert_transfers, exchange, probes, repeating
 
 POOL = {4: ip_network("203.0.113.32/28"), 6: ip_network("2001:db8:e::20/124")}
 
@@ -155,6 +155,17 @@ class Services(Case):
         (pod,) = self.start(self.pod("mapped", fab2, container(ports=ports)))
         self.servers.listen(pod, "tcp/80", "udp/80")
         self.servers.expect(probes([fab3, *NODES], fab2.addresses, 8081), probes([fab3], fab1.addresses, 8081))
+
+    def test_large_transfers(self):
+        # The underlay and the outside have a larger MTU than the pods.
+        (pod,) = self.start(self.pod("bulk", fab2, container(ports=[{"containerPort": 80, "hostPort": 8082}])))
+        service = self.service(app="bulk", type="LoadBalancer")
+        paths = probes([*self.clients, *NODES], cluster_ips(service), 8000, ["tcp"])
+        paths += probes([outside], external_ips(service), 8000, ["tcp"]) + probes([fab3], fab2.addresses, 8082, ["tcp"])
+        paths += [each for each in self.node_port_probes(service, [fab3]) if each.protocol == "tcp"]
+        assert_transfers(paths, pod, 80)
+        for node in NODES:
+            assert_transfers(probes([pod], node.addresses, 7002, ["tcp"]), node, 7002)
 
     def test_readiness(self):
         probe = {"httpGet": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 5}

@@ -30,7 +30,7 @@ show_denied_guest() {
     echo "The NetworkPolicy does not admit the endpoint guest:"
     check "k8s-guest gets no answer from http://$KUBE_DEMO_ADDRESS" -- connection_times_out k8s-guest "$KUBE_DEMO_ADDRESS"
     echo "fabricctl trace k8s/guest $KUBE_DEMO_ADDRESS tcp/80:"
-    trace=$(fabricctl fab3 trace k8s/guest "$KUBE_DEMO_ADDRESS" tcp/80) || true
+    trace=$(fabricctl fab3 trace k8s/guest "$KUBE_DEMO_ADDRESS" tcp/80 2>/dev/null) || true
     printf '%s\n' "$trace" | sed 's/^/  /'
     check "the trace names the policy that denies it" -- grep -q 'default-office-only.*denies' <<<"$trace"
 }
