@@ -207,6 +207,37 @@ class Evpn(evpn.Case):
             eventually(lambda: evpn.learned(mover), (VTEPS[switch], *mover.addresses))
             exchange(connections)
 
+    def test_multihomed_machine_follows_its_nexthop_group(self):
+        # FRR needs a bond to announce an Ethernet segment, so this writes what FRR installs when it hears one.
+        dual, numbers = Station("dual", "", 226), dict(switch1=1001, switch2=1002)
+        for switch, number in numbers.items():
+            lab.ip("fab1", f"nexthop add id {number} via {VTEPS[switch]} fdb")
+            self.addCleanup(lab.ip, "fab1", f"nexthop delete id {number}")
+        lab.ip("fab1", "nexthop add id 1003 group 1001/1002 fdb")
+        self.addCleanup(eventually, lambda: evpn.learned(dual), None)
+        for entry in "master", "self nhid 1003":
+            arguments = dual.mac, "dev", f"fabev{VNI}", *entry.split()
+            lab.run("fab1", "bridge", "fdb", "add", *arguments, "dynamic", "extern_learn")
+            self.addCleanup(lab.run, "fab1", "bridge", "fdb", "delete", *arguments)
+        eventually(lambda: evpn.learned(dual) in [(VTEPS[switch],) for switch in numbers])
+        for switch, number in numbers.items():
+            lab.ip("fab1", f"nexthop replace id 1003 group {number} fdb")
+            eventually(lambda: evpn.learned(dual), (VTEPS[switch],), seconds=5)
+
+    @lab.long
+    def test_vtep_is_behind_the_default_route(self):
+        vtep, own = "198.18.0.1", VTEPS["switch1"]
+        self.change(network(vteps=[vtep]), network())
+        for namespace, change, undo in [
+            ("fab1", f"route add default via {own}", "route delete default"),
+            ("switch1", f"address add {vtep} dev lo", f"address delete {vtep}/32 dev lo"),
+            ("switch1", f"link set vx{VNI} type vxlan local {vtep}", f"link set vx{VNI} type vxlan local {own}"),
+        ]:
+            lab.ip(namespace, change)
+            self.addCleanup(lab.ip, namespace, undo)
+        eventually(lambda: evpn.learned(metal), (vtep, *metal.addresses))
+        self.assert_connected(metal, web)
+
     def test_machine_is_forgotten(self):
         with ExitStack() as stack:
             gone = Machine("gone", "switch1", 224).start(stack.callback)

@@ -24,9 +24,9 @@ route-map fabric-in permit 10
  set table 78
 route-map fabric-out permit 10
  match tag 77
-bgp as-path access-list fabric-own permit ^\$
-route-map fabric-evpn-out permit 10
- match as-path fabric-own
+ip nht resolve-via-default
+route-map fabric-evpn-in permit 10
+ set community no-advertise additive
 router bgp $as
  bgp router-id $(host_address "$1")
  no bgp default ipv4-unicast
@@ -43,7 +43,7 @@ router bgp $as
  neighbor $(host_address switch2) peer-group switches
  address-family l2vpn evpn
   neighbor switches activate
-  neighbor switches route-map fabric-evpn-out out
+  neighbor switches route-map fabric-evpn-in in
   advertise-all-vni
  exit-address-family
 CONF
