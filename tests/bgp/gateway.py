@@ -105,6 +105,8 @@ class Site:
     def learned(self, node):
         """The interfaces of each route that a node has learned."""
         routes = [route for each in self.status()["bgp"] if each["name"] == node for route in each["learned_routes"]]
+        # BIRD also installs the gateway's own prefixes, if the router passes them on from another node.
+        routes = [route for route in routes if route["prefix"] not in self.prefixes]
         return {route["prefix"]: sorted(hop.split()[-1] for hop in route["next_hops"]) for route in routes}
 
     def await_links(self, expected):
