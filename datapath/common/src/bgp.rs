@@ -59,3 +59,5 @@ pub const LEVEL_DOWN: u8 = 1;
 pub const LEVEL_STANDBY: u8 = 2;
 /// The node takes its share of the flows.
 pub const LEVEL_READY: u8 = 3;
+/// Added to the last two levels if the node has a default route. Even a drained node then outranks one that has lost it.
+pub const LEVEL_DEFAULT_ROUTE: u8 = 4;

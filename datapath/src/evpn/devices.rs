@@ -10,7 +10,7 @@ use rtnetlink::{LinkUnspec, LinkVxlan};
 use crate::bpf::attach::{Hook, Stubs};
 use crate::error::Error;
 use crate::sys::devices::{bridge, create_tap};
-use crate::sys::links::{ALIAS, is_ours};
+use crate::sys::links::{ALIAS, is_ours, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
 
 /// Fabric's own device has the real port. Nothing is sent to this one.
@@ -66,6 +66,8 @@ pub(crate) async fn ensure(
         }
         if !is_ready(&&link) {
             netlink.disable_link_local(&link).await?;
+            // The bridge holds the IPv6 neighbours, also on a host that disables IPv6 by default.
+            set_ipv6(&name, "disable_ipv6", if position == 0 { "0" } else { "1" })?;
             let message = LinkUnspec::new_with_index(link.ifindex)
                 .alias(&alias)
                 .controller(master.unwrap_or(0));

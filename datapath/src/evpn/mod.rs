@@ -112,6 +112,7 @@ impl Shadow {
         }
         self.written.retain(|entry, _| wanted.contains(entry));
         let (macs, neighbours): (Vec<&StaticEntry>, Vec<_>) = wanted.iter().partition(|it| it.address.is_none());
+        let mut result = Ok(());
         for entry in macs.into_iter().chain(neighbours) {
             if !installed.contains(entry) {
                 if let Some(since) = self.written.get_mut(entry) {
@@ -122,11 +123,17 @@ impl Shadow {
                         continue;
                     }
                 }
-                netlink.put_static(*entry).await?;
+                if let Err(error) = netlink.put_static(*entry).await {
+                    // Every endpoint has a link-local address, which a kernel without IPv6 refuses.
+                    if !matches!(entry.address, Some(IpAddr::V6(it)) if it.is_unicast_link_local()) {
+                        result = result.and(Err(error));
+                    }
+                    continue;
+                }
             }
             self.written.insert(*entry, None);
         }
-        Ok(())
+        result
     }
 
     fn learn(&mut self, heard: &EvpnRoutes, is_host: impl Fn(Ipv4Addr) -> bool, now: Instant) {

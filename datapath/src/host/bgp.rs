@@ -7,13 +7,14 @@ use std::time::Duration;
 use datapath_common::HERE;
 use datapath_common::bgp::EXPORT_MAC;
 use datapath_common::gateway::GATEWAY_BGP;
+use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::datapath::Datapath;
 use crate::diff::edge::diff;
 use crate::error::Error;
-use crate::lower::learned_routes::{NextHops, lower, select};
+use crate::lower::learned_routes::{NextHops, has_unnumbered_hop, lower, resolve_unnumbered, select};
 use crate::monitor::gateway::bgp::LearnedRoutes;
 use crate::sys::host_routes::{HostRoute, MAIN_TABLE};
 use crate::sys::links::is_ours;
@@ -65,15 +66,21 @@ impl Datapath {
     }
 
     /// `routes` may include those of other tables.
-    pub(super) fn set_learned_routes(
+    pub(super) async fn set_learned_routes(
         &mut self,
         routes: &[HostRoute],
         addresses: &[InterfaceAddress],
     ) -> Result<(), Error> {
         let (is_node, now) = (self.is_bgp_node(), Instant::now());
+        let is_exported = |it: &&HostRoute| self.links.get(&it.ifindex).is_some_and(|it| it.mac == EXPORT_MAC);
+        let own = BTreeSet::from_iter(routes.iter().filter(is_exported).map(|it| it.prefix));
         let routes = routes.iter().filter(|it| is_node && it.table == self.bgp.table);
-        let selected = select(routes.cloned().collect(), &self.links);
-        let learned = describe(self.bgp.table, &selected, &self.links);
+        let mut routes = Vec::from_iter(routes.cloned());
+        if routes.iter().any(has_unnumbered_hop) {
+            resolve_unnumbered(&mut routes, &self.netlink.neighbours().await?);
+        }
+        let selected = select(routes, &self.links);
+        let learned = describe(self.bgp.table, &selected, &self.links, &own);
         let installed = self.state.installed.tables().learned_routes.clone();
         let mut wanted = lower(&selected);
         for (family, has_router) in learned.has_router.into_iter().enumerate() {
@@ -108,7 +115,8 @@ fn may_peer(link: &Link) -> bool {
     link.mac == EXPORT_MAC || is_plain && link.mac != [0; 6] && link.master.is_none() && !is_ours(link)
 }
 
-fn describe(table: u32, selected: &NextHops, links: &BTreeMap<u32, Link>) -> LearnedRoutes {
+/// A router may pass this node's `own` prefixes on from its other nodes. They do not lead outside.
+fn describe(table: u32, selected: &NextHops, links: &BTreeMap<u32, Link>, own: &BTreeSet<IpNet>) -> LearnedRoutes {
     let mut learned = LearnedRoutes {
         table,
         mtu: u16::MAX,
@@ -119,8 +127,10 @@ fn describe(table: u32, selected: &NextHops, links: &BTreeMap<u32, Link>) -> Lea
         for (hop, link) in hops.iter().filter_map(|it| Some((it, links.get(&it.ifindex)?))) {
             let via = hop.gateway.map(|it| format!("via {it} ")).unwrap_or_default();
             described.push(format!("{via}dev {}", link.name));
-            if hop.gateway.is_some() {
-                learned.has_router[usize::from(prefix.addr().is_ipv4())] = true;
+            if hop.gateway.is_some() && !own.contains(prefix) {
+                let family = usize::from(prefix.addr().is_ipv4());
+                learned.has_router[family] = true;
+                learned.has_default[family] |= prefix.prefix_len() == 0;
                 learned.mtu = learned.mtu.min(link.mtu.try_into().unwrap_or(u16::MAX));
             }
         }

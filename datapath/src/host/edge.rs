@@ -152,13 +152,13 @@ impl Datapath {
             _ if tables.gateways.is_empty() && tables.host_routes.is_empty() => return Ok(()),
             _ if tables.gateways.is_empty() => {
                 self.edges.routed = Some(BTreeSet::new());
-                self.set_learned_routes(&[], &[])?;
+                self.set_learned_routes(&[], &[]).await?;
                 Tables::default()
             }
             Some(nodes) => {
                 let addresses = self.netlink.addresses().await?;
                 let mut routes = self.netlink.host_routes(self.bgp_table()).await?;
-                self.set_learned_routes(&routes, &addresses)?;
+                self.set_learned_routes(&routes, &addresses).await?;
                 routes.retain(HostRoute::is_main);
                 let host = Host {
                     links: &self.links,

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
 use datapath_common::RouteKey;
 use datapath_common::bgp::{EXPORT_MAC, HOPS_MAX, LearnedHop, LearnedRoute};
@@ -10,13 +11,34 @@ use ipnet::IpNet;
 use super::host_routes::is_global;
 use super::routes;
 use crate::sys::host_routes::HostRoute;
-use crate::sys::netlink::Link;
+use crate::sys::netlink::{Link, Neighbours};
 use crate::sys::nexthops::NextHop;
 use crate::table::registry::Prefix;
 use crate::table::tables::address;
 
 /// The usable next hops of each prefix. A blackhole or unreachable route has none.
 pub(crate) type NextHops = BTreeMap<IpNet, Vec<NextHop>>;
+
+/// FRR's stand-in for the IPv6 next hop of an IPv4 route. Its static neighbour entry vanishes when FRR stops.
+const UNNUMBERED_HOP: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 0, 1));
+
+pub(crate) fn has_unnumbered_hop(route: &HostRoute) -> bool {
+    route.hops.iter().any(|it| it.gateway == Some(UNNUMBERED_HOP))
+}
+
+/// Replaces FRR's stand-ins with the routers' link-local addresses, which the kernel can resolve by itself.
+pub(crate) fn resolve_unnumbered(routes: &mut [HostRoute], neighbours: &Neighbours) {
+    let hops = routes.iter_mut().flat_map(|it| &mut it.hops);
+    for hop in hops.filter(|it| it.gateway == Some(UNNUMBERED_HOP)) {
+        let mac = neighbours.get(&(hop.ifindex, UNNUMBERED_HOP)).and_then(|it| it.mac);
+        let mut on_link = neighbours.range((hop.ifindex, UNNUMBERED_HOP)..(hop.ifindex + 1, UNNUMBERED_HOP));
+        let router = on_link.find(|((ifindex, address), it)| {
+            let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+            *ifindex == hop.ifindex && is_link_local && it.mac.is_some() && (mac.is_none() || it.mac == mac)
+        });
+        hop.gateway = router.map(|((_, address), _)| *address).or(hop.gateway);
+    }
+}
 
 /// Selects the best route of each prefix that has a working Ethernet interface.
 pub(crate) fn select(mut routes: Vec<HostRoute>, links: &BTreeMap<u32, Link>) -> NextHops {

@@ -68,15 +68,26 @@ pub(super) async fn add_bgp_status(context: &Context, gateways: &mut [Object]) {
     let nodes = gateways.iter().flat_map(|(spec, _)| spec.nodes.iter());
     let reports = bgp_reports(context, nodes.filter_map(|it| ids.get(it).copied()).collect(), None).await;
     for (spec, status) in gateways {
-        for name in spec.nodes.iter() {
-            if let Some(report) = ids.get(name).and_then(|it| reports.get(it)) {
-                add_bgp_node(status, &spec, name, report);
-            }
+        let own = Vec::from_iter(
+            spec.nodes
+                .iter()
+                .filter_map(|it| Some((it, reports.get(ids.get(it)?)?))),
+        );
+        let needs_default = [0, 1].map(|family| own.iter().any(|(_, it)| it.has_default[family]));
+        for (name, report) in own {
+            add_bgp_node(status, &spec, name, report, needs_default);
         }
     }
 }
 
-fn add_bgp_node(status: &mut ObjectStatus, spec: &GatewaySpec, name: &Label, report: &BgpReport) {
+/// `needs_default` says in which families one of the nodes has a default route.
+fn add_bgp_node(
+    status: &mut ObjectStatus,
+    spec: &GatewaySpec,
+    name: &Label,
+    report: &BgpReport,
+    needs_default: [bool; 2],
+) {
     let own = spec
         .external_prefixes()
         .filter_map(|(_, it)| Some((it, *report.announced.get(&it)?)));
@@ -85,10 +96,16 @@ fn add_bgp_node(status: &mut ObjectStatus, spec: &GatewaySpec, name: &Label, rep
         .iter()
         .chain(&standby)
         .map(|(prefix, _)| prefix.addr().is_ipv4());
-    for is_ipv4 in BTreeSet::from_iter(unrouted.filter(|it| !report.has_router[usize::from(*it)])) {
+    for is_ipv4 in BTreeSet::from_iter(unrouted) {
+        let family = usize::from(is_ipv4);
+        let missing = match report.has_router[family] {
+            false => "route",
+            true if needs_default[family] && !report.has_default[family] => "default route",
+            true => continue,
+        };
         let (version, table) = (if is_ipv4 { 4 } else { 6 }, report.table);
         let message = format!(
-            "{name} has learned no IPv{version} route. Check that its BGP sessions are up, that the router sends a \
+            "{name} has learned no IPv{version} {missing}. Check that its BGP sessions are up, that the router sends a \
              default route, and that `ip -{version} route show table {table}` lists it"
         );
         add(status, ConditionReason::NoRoutes, &message);

@@ -8,6 +8,7 @@ use datapath::BgpStatus;
 use membership::id::{Label, Scope};
 use membership::service::{FactWrite, Membership};
 use overlay::fact::Content as _;
+use overlay::forwarding::Location;
 use overlay::forwarding::edge::{Gateway, NodeState};
 use overlay::view::edge::Drained;
 
@@ -80,9 +81,19 @@ fn bgp_report(domain: &Label, name: &Label, gateway: &Gateway, bgp: &BgpStatus, 
             .external_prefixes()
             .map(|(_, it)| usize::from(it.addr().is_ipv4())),
     );
+    let has_default = |node: &Option<Location>, family: usize| {
+        let known = node.and_then(|it| bgp.has_default.get(&it));
+        known.is_some_and(|it| it[family])
+    };
     let states = Vec::from_iter(gateway.nodes.iter().map(|node| {
+        let is_outranked =
+            |family| !has_default(node, family) && gateway.nodes.iter().any(|it| has_default(it, family));
+        let state = |states: &[NodeState; 2], family: usize| match states[family] {
+            state if state.forwards() && is_outranked(family) => NodeState::Down,
+            state => state,
+        };
         let states = node.and_then(|it| bgp.nodes.get(&it));
-        let best = states.and_then(|states| families.iter().map(|it| states[*it]).min_by_key(rank));
+        let best = states.and_then(|states| families.iter().map(|it| state(states, *it)).min_by_key(rank));
         best.unwrap_or(NodeState::Unreachable)
     }));
     let is_active = |state: &NodeState| state.forwards() && states.iter().all(|it| rank(state) <= rank(it));
@@ -123,6 +134,7 @@ pub(crate) fn routing_report(directory: &Directory, destination: Option<IpAddr>)
         announced: bgp.announced.clone(),
         table: bgp.learned.table,
         has_router: bgp.learned.has_router,
+        has_default: bgp.learned.has_default,
         learned: listed.map(|(prefix, hops)| (*prefix, hops.clone())).collect(),
         learned_count: bgp.learned.routes.len(),
     }

@@ -239,7 +239,7 @@ pub static TIME_WAIT: Resizable<LruHashMap<TimeWaitKey, TcpMark>> = Resizable(Lr
 #[map]
 pub static STATION_CHOICES: Resizable<LruHashMap<ConnectionKey, StationChoice>> =
     Resizable(LruHashMap::with_max_entries(65_536, 0));
-/// Connections from outside → the peer number of the gateway node through which they arrive. Only with BGP.
+/// Connections from outside or of floating IPs → the peer number of the BGP gateway node through which they arrive.
 #[map]
 pub static RETURN_NODES: Resizable<LruHashMap<ConnectionKey, u32>> = Resizable(LruHashMap::with_max_entries(65_536, 0));
 /// Neighbours on external segments. The key has an interface in place of a VNI.

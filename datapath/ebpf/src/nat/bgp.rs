@@ -63,8 +63,8 @@ fn return_node(walk: &Walk) -> u32 {
         .map_or(NO_NODE, |it| unsafe { ptr::read_volatile(it) })
 }
 
-/// Makes the replies of a connection from outside leave through the node that received this packet. That node learns the
-/// connection's host from them (`search.rs`).
+/// Makes a connection's outbound packets leave through the node that received this packet. That node learns the
+/// connection's host from them (`search.rs`), which it needs after a change of backends or a move of a floating IP.
 #[inline(never)]
 pub fn remember_node(walk: &mut Walk) {
     let uses_bgp = entry::gateway(walk.source_vni).is_some_and(|it| it.flags & GATEWAY_BGP != 0);

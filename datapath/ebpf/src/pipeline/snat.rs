@@ -3,7 +3,7 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::connection::FIN;
-use datapath_common::nat::{TRANSLATION_REPLY, TRANSLATION_SNAT};
+use datapath_common::nat::{TRANSLATION_FLOATING, TRANSLATION_REPLY, TRANSLATION_SNAT};
 use datapath_common::punt::KIND_HELD;
 use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, Reason};
 
@@ -42,7 +42,8 @@ fn try_snat(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             reuse::record_close(walk);
         }
     }
-    if walk.nat.inbound && !walk.tracked.reply {
+    let is_floating = walk.nat.floating || walk.nat.stateful && walk.nat.entry.flags & TRANSLATION_FLOATING != 0;
+    if walk.nat.inbound && (!walk.tracked.reply || is_floating) {
         bgp::remember_node(walk);
     }
     match source(walk) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datapath_common::Address;
-use datapath_common::bgp::{BGP_UPLINK, BgpNode, LEVEL_DOWN, LEVEL_READY, LEVEL_STANDBY};
+use datapath_common::bgp::{BGP_UPLINK, BgpNode, LEVEL_DEFAULT_ROUTE, LEVEL_DOWN, LEVEL_READY, LEVEL_STANDBY};
 use ipnet::IpNet;
 use membership::id::NodeId;
 use overlay::fact::Vtep;
@@ -56,6 +56,8 @@ pub struct LearnedRoutes {
     pub routes: BTreeMap<IpNet, Vec<String>>,
     /// Whether an IPv6 route, and an IPv4 route, leads to a router.
     pub has_router: [bool; 2],
+    /// Whether the default route does.
+    pub has_default: [bool; 2],
     /// The smallest MTU of their interfaces.
     pub mtu: u16,
 }
@@ -65,6 +67,8 @@ pub struct LearnedRoutes {
 pub struct BgpStatus {
     /// Each node's state for IPv6 and for IPv4.
     pub nodes: BTreeMap<Location, [NodeState; 2]>,
+    /// Whether each node has a default route, for IPv6 and for IPv4.
+    pub has_default: BTreeMap<Location, [bool; 2]>,
     /// This host's prefixes, each with whether it is ready for it, and not only the last resort.
     pub announced: BTreeMap<IpNet, bool>,
     pub learned: Arc<LearnedRoutes>,
@@ -121,7 +125,7 @@ impl GatewayMonitor {
     /// [`Self::round`].
     pub async fn bgp_round(&mut self, wanted: &WantedBgp, drained: bool) -> Result<BgpStatus, Error> {
         let (installed, learned) = (self.bgp.installed.read()?, self.bgp.learned.borrow().clone());
-        let (mut nodes, mut states) = (BTreeMap::new(), BTreeMap::new());
+        let (mut nodes, mut states, mut has_default) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut is_heard = self.reply(BGP_UPLINK, OWN_KEY).is_some();
         for (id, node) in &wanted.nodes {
             let Some((_, remote)) = self.local.tunnel(&node.vtep) else {
@@ -137,7 +141,7 @@ impl GatewayMonitor {
             recent.update(reply);
             let mut state = BgpNode::from_word(recent.get().unwrap_or(0));
             if node.is_stopped {
-                state.levels = state.levels.map(|it| it.min(LEVEL_STANDBY));
+                state.levels = state.levels.map(|it| it.min(it & LEVEL_DEFAULT_ROUTE | LEVEL_STANDBY));
             }
             let named = |level| {
                 recent
@@ -145,11 +149,16 @@ impl GatewayMonitor {
                     .map_or(NodeState::Unreachable, |_| node_state(level, node.is_stopped))
             };
             states.insert(Location::Host(*id), state.levels.map(named));
+            has_default.insert(
+                Location::Host(*id),
+                state.levels.map(|it| it & LEVEL_DEFAULT_ROUTE != 0),
+            );
             nodes.insert(key, state);
         }
         let own = own_state(&learned, drained);
         if !wanted.prefixes.is_empty() {
             states.insert(Location::Here, own.levels.map(|it| node_state(it, false)));
+            has_default.insert(Location::Here, learned.has_default);
             nodes.insert(OWN_KEY, own);
         }
         let (bgp, round) = (&mut self.bgp, self.rounds);
@@ -162,7 +171,7 @@ impl GatewayMonitor {
         bgp.added.retain(|prefix, _| wanted.prefixes.contains(prefix));
         let announced = Offers::from_iter(wanted.prefixes.iter().map(|prefix| {
             let has_settled = round >= *bgp.added.entry(*prefix).or_insert(round) + SETTLING_ROUNDS;
-            let is_ready = own.levels[usize::from(prefix.addr().is_ipv4())] == LEVEL_READY;
+            let is_ready = node_state(own.levels[usize::from(prefix.addr().is_ipv4())], false) == NodeState::Ready;
             (*prefix, is_ready && has_settled && !is_isolated)
         }));
         let exported = bgp
@@ -173,6 +182,7 @@ impl GatewayMonitor {
             is_isolated.then(|| "it hears no other host, so its routes are only the last resort".to_owned());
         Ok(BgpStatus {
             nodes: states,
+            has_default,
             announced,
             learned,
             problem: exported.err().map(|it| it.with_causes()).or(isolation),
@@ -181,19 +191,26 @@ impl GatewayMonitor {
 }
 
 fn own_state(learned: &LearnedRoutes, drained: bool) -> BgpNode {
-    let level = |has_router| match (has_router, drained) {
-        (false, _) => LEVEL_DOWN,
-        (true, true) => LEVEL_STANDBY,
-        (true, false) => LEVEL_READY,
+    let level = |family: usize| {
+        let default_route = if learned.has_default[family] {
+            LEVEL_DEFAULT_ROUTE
+        } else {
+            0
+        };
+        match (learned.has_router[family], drained) {
+            (false, _) => LEVEL_DOWN,
+            (true, true) => LEVEL_STANDBY | default_route,
+            (true, false) => LEVEL_READY | default_route,
+        }
     };
     BgpNode {
         mtu: learned.mtu,
-        levels: learned.has_router.map(level),
+        levels: [0, 1].map(level),
     }
 }
 
 fn node_state(level: u8, is_stopped: bool) -> NodeState {
-    match level {
+    match level & !LEVEL_DEFAULT_ROUTE {
         LEVEL_READY => NodeState::Ready,
         LEVEL_STANDBY if is_stopped => NodeState::Stopped,
         LEVEL_STANDBY => NodeState::Drained,

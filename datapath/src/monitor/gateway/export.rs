@@ -16,7 +16,7 @@ use rtnetlink::{LinkUnspec, LinkVeth};
 use crate::error::Error;
 use crate::sys::devices::create_tap;
 use crate::sys::host_routes::MAIN_TABLE;
-use crate::sys::links::ALIAS;
+use crate::sys::links::{ALIAS, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
 
 /// A tap that vanishes with the daemon. It has the prefixes that this node should attract traffic for.
@@ -100,8 +100,8 @@ impl Exporter {
             let preferred = offers
                 .iter()
                 .filter_map(|(prefix, is_ready)| is_ready.then_some(*prefix));
-            set_routes(netlink, standby, STANDBY_METRIC, &on(standby), &all).await?;
-            set_routes(netlink, ready, READY_METRIC, &on(ready), &preferred.collect()).await?;
+            let last_resort = set_routes(netlink, standby, STANDBY_METRIC, &on(standby), &all).await;
+            last_resort.and(set_routes(netlink, ready, READY_METRIC, &on(ready), &preferred.collect()).await)?;
         }
         self.written = Some((offers.clone(), is_complete));
         Ok(())
@@ -138,6 +138,8 @@ impl Exporter {
     async fn configure(&self, netlink: &Netlink, link: &Link) -> Result<(), Error> {
         let action = || format!("configure {}", link.name);
         netlink.disable_link_local(link).await?;
+        // The host may enable IPv6 only on its uplinks.
+        set_ipv6(&link.name, "disable_ipv6", "0")?;
         let message = LinkUnspec::new_with_index(link.ifindex)
             .alias(&self.alias)
             .address(EXPORT_MAC.into())
@@ -154,6 +156,7 @@ impl Exporter {
     }
 }
 
+/// A failure, as in a family that the host has disabled, does not keep the other routes from changing.
 async fn set_routes(
     netlink: &Netlink,
     ifindex: u32,
@@ -161,6 +164,7 @@ async fn set_routes(
     installed: &BTreeSet<IpNet>,
     wanted: &BTreeSet<IpNet>,
 ) -> Result<(), Error> {
+    let mut result = Ok(());
     for prefix in wanted.difference(installed) {
         let added = netlink
             .handle
@@ -169,7 +173,7 @@ async fn set_routes(
             .replace()
             .execute()
             .await;
-        added.map_err(Error::netlink(format!("add a route to {prefix}")))?;
+        result = result.and(added.map_err(Error::netlink(format!("add a route to {prefix}"))));
     }
     for prefix in installed.difference(wanted) {
         let removed = netlink
@@ -178,9 +182,9 @@ async fn set_routes(
             .del(route(*prefix, ifindex, metric))
             .execute()
             .await;
-        removed.map_err(Error::netlink(format!("remove the route to {prefix}")))?;
+        result = result.and(removed.map_err(Error::netlink(format!("remove the route to {prefix}"))));
     }
-    Ok(())
+    result
 }
 
 /// Its scope is global, so that the host's own packets do not get the device's link-local address.

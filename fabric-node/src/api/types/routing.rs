@@ -71,6 +71,7 @@ pub(crate) struct BgpReport {
     pub(crate) table: u32,
     /// For IPv6 and IPv4.
     pub(crate) has_router: [bool; 2],
+    pub(crate) has_default: [bool; 2],
     /// Some of the learned routes.
     pub(crate) learned: Vec<(IpNet, Vec<String>)>,
     pub(crate) learned_count: usize,
