@@ -153,7 +153,7 @@ impl Datapath {
             _ if tables.gateways.is_empty() && tables.host_routes.is_empty() => return Ok(()),
             _ if tables.gateways.is_empty() => {
                 self.edges.routed = Some(BTreeSet::new());
-                self.set_learned_routes(&[], &[])?;
+                self.set_learned_routes(&[], &[]).await?;
                 Tables::default()
             }
             Some(nodes) => {
@@ -164,7 +164,7 @@ impl Datapath {
                 for route in routes.iter_mut().filter(|it| Some(it.ifindex) == host_port) {
                     (route.ifindex, route.hops) = (0, Vec::new());
                 }
-                self.set_learned_routes(&routes, &addresses)?;
+                self.set_learned_routes(&routes, &addresses).await?;
                 routes.retain(HostRoute::is_main);
                 let host = Host {
                     links: &self.links,
