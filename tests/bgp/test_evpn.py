@@ -238,6 +238,20 @@ class Evpn(evpn.Case):
         eventually(lambda: evpn.learned(metal), (vtep, *metal.addresses))
         self.assert_connected(metal, web)
 
+    @lab.long
+    def test_host_disables_ipv6_on_new_interfaces(self):
+        self.addCleanup(lab.run, "fab3", "sysctl", "net.ipv6.conf.default.disable_ipv6=0")
+        lab.run("fab3", "sysctl", "net.ipv6.conf.default.disable_ipv6=1")
+        for number in 14, 15:
+            added = Station(f"added{number}", "fab3", number)
+            lab.add_namespace(added.name)
+            self.addCleanup(lab.delete_namespace, added.name)
+            evpn.add_endpoint(self.addCleanup, added)
+            added.attach()
+            self.assert_connected(metal, added)
+            eventually(lambda added=added: added.addresses[0] in evpn.switch_neighbours(added))
+        eventually(lambda: evpn.conditions("EvpnNotReady"), "")
+
     def test_machine_is_forgotten(self):
         with ExitStack() as stack:
             gone = Machine("gone", "switch1", 224).start(stack.callback)
