@@ -23,8 +23,7 @@ from lab import eventually
 from traffic import PAYLOAD, PORT, Connection, exchange_datagrams, repeating
 
 DEFAULTS = "0.0.0.0/0", "::/0"
-# FRR may install an IPv6 next hop of an IPv4 route as 169.254.0.1, with a permanent neighbour.
-NEXT_HOP = r"via (?:fe80::ff:fe00:[12]|169\.254\.0\.1) dev (up[01])"
+NEXT_HOP = r"via fe80::ff:fe00:[12] dev (up[01])"
 SPECIFIC = f"{REMOTE[0]}/32", f"{REMOTE[1]}/128"
 
 
@@ -164,6 +163,28 @@ class Gateway(Case):
         self.assertEqual({node["name"]: node["state"] for node in status["nodes"]}, dict(fab1="down", fab2="ready"))
         self.assertEqual(status["bgp"][0]["announced"], [])
         self.assertCountEqual(status["bgp"][0]["standby"], self.site.prefixes)
+
+    def test_node_that_loses_only_its_default_routes_is_avoided(self):
+        unrelated = "198.18.0.0/24", "2001:db8:b::/64"
+        self.change_router(*(f"network {prefix}" for prefix in unrelated))
+        self.withhold(DEFAULTS, *links("fab1"))
+        eventually(lambda: set(self.site.learned("fab1")), set(unrelated))
+        self.site.await_active(["fab2"])
+        self.assert_works(self.site.paths())
+        self.assertIn("NoRoutes", self.site.conditions())
+
+    @lab.long
+    def test_node_disables_ipv6_on_new_interfaces(self):
+        def delete_devices():
+            lab.ip("fab1", "link delete fabready", "link delete fabstandby")
+
+        self.addCleanup(delete_devices)
+        self.addCleanup(lab.run, "fab1", "sysctl", "net.ipv6.conf.default.disable_ipv6=0")
+        lab.run("fab1", "sysctl", "net.ipv6.conf.default.disable_ipv6=1")
+        delete_devices()
+        eventually(lambda: lab.run("fab1", "ip", "route", "show", "proto", 77).count("fabready"), 3)
+        self.site.await_ready()
+        self.assert_works(self.site.paths())
 
     def test_node_receives_on_a_link_without_a_route(self):
         self.withhold(DEFAULTS, "fab1-up0")
