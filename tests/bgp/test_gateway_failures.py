@@ -129,7 +129,8 @@ class Failures(Survival):
 
     @lab.long
     def test_routing_daemon_restarts(self):
-        self.restart("bgp", "stop")
+        with self.no_loss():
+            self.restart("bgp", "stop")
 
     @lab.long
     def test_routing_daemon_is_killed(self):
