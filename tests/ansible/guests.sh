@@ -21,7 +21,8 @@ build_image() {
     local root=$work/root
     say "building the guest image"
     quietly "$work/output" unshare --mount mmdebstrap --variant=minbase \
-        --include=linux-image-cloud-amd64,systemd-sysv,udev,dbus,openssh-server,python3,iproute2,iputils-ping,procps bookworm "$root"
+        --include=linux-image-cloud-amd64,systemd-sysv,udev,dbus,openssh-server,python3,iproute2,iputils-ping,procps,nftables \
+        bookworm "$root"
     rm -rf "$cache"
     mkdir -p "$cache"
     ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
@@ -96,6 +97,10 @@ while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
     eventually 1 "fabricctl capture blue/web-1 -c 1 -w - | LC_ALL=C grep -aqP '\xc0\xff\xee'"
     expect 1 'fabricctl delete chain blue/mark'
     expect 1 'fabricctl endpoint detach blue/web-1'
+    # The host port runs nft.
+    eventually 1 'fabricctl endpoint attach blue/web-1 --host'
+    expect 1 'nft list chain inet fabric forward && ip route get 10.0.0.12 | grep fabhost'
+    expect 1 'fabricctl endpoint detach blue/web-1 && ! nft list table inet fabric'
     expect 2 'fabricctl endpoint detach blue/web-2'
     expect 1 '! journalctl -u fabric-node | grep -Ei "read-only|not permitted|permission denied"'
     on 1 'systemd-analyze security --threshold 40 fabric-node' | tail -n 1

@@ -147,7 +147,7 @@ new_token() {
     local controller
     controller=$(on 2 'cat /run/kube.pid')
     expect 2 'cp /etc/fabric/kube-cni.conf /run'
-    kubernetes_kubectl delete -f /usr/share/fabric/rbac.yaml >/dev/null
+    kubernetes_kubectl -n kube-system delete secret fabric-kube fabric-cni >/dev/null
     kubernetes --diff -vvv
     no_token_printed
     expect 2 "! cmp /etc/fabric/kube-cni.conf /run/kube-cni.conf && ! grep -x $controller /run/kube.pid"

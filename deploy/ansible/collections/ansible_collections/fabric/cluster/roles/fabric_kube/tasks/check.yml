@@ -87,7 +87,7 @@
 
 - name: List the CNI configurations
   ansible.builtin.find:
-    paths: "{{ fabric_kube_cni_conf_dir | normpath }}"
+    paths: "{{ fabric_kube_cni_conf_dir.rstrip('/') }}"
     patterns: ["*.conf", "*.conflist", "*.json"]
     file_type: any
   register: fabric_kube_configurations

@@ -12,7 +12,7 @@
     state: link
     follow: false
   loop: [fabric-cni, fabric-kube]
-  when: fabric_kube_cni_bin_dir | normpath != '/usr/lib/cni'
+  when: fabric_kube_cni_bin_dir.rstrip('/') != '/usr/lib/cni'
 
 - name: Write the CNI configuration
   ansible.builtin.template:

@@ -4,7 +4,7 @@ fabric_kube_is_controller: "{{ inventory_hostname in [fabric_kube_controllers] |
 fabric_kube_pod_ranges: "{{ [fabric_kube_pod_subnets] | flatten | select | map('split', ',') | flatten }}"
 fabric_kube_service_ranges: "{{ [fabric_kube_service_subnets] | flatten | select | map('split', ',') | flatten }}"
 fabric_kube_kubectl: kubectl --kubeconfig {{ fabric_kube_admin_kubeconfig | quote }} --request-timeout 30s
-fabric_kube_conflist: "{{ fabric_kube_cni_conf_dir | normpath }}/10-fabric.conflist"
+fabric_kube_conflist: "{{ fabric_kube_cni_conf_dir.rstrip('/') }}/10-fabric.conflist"
 
 fabric_kube_queries:
   - config view --minify --flatten -o jsonpath={.clusters[0].cluster}
