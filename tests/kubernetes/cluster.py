@@ -11,7 +11,7 @@ from pathlib import Path
 
 import lab
 from lab import eventually
-from probes import Machine, Servers, by_family
+from probes import Machine, Servers, by_family, probes
 
 DOMAIN = "k8s"
 FOLDER = lab.STATE / "kubernetes"
@@ -259,6 +259,9 @@ class Case(unittest.TestCase):
         """Isolates the pods in each direction that is named, even without rules."""
         spec = {"podSelector": selecting(app), "policyTypes": [each.title() for each in rules], **rules}
         return self.create(manifest("NetworkPolicy", self.namespace, name, spec=spec))
+
+    def to_webs(self, *sources):
+        return [probe for web in self.webs for probe in probes(sources, web.addresses, 80)]
 
     def await_backends(self, paths, *pods):
         eventually(lambda: self.servers.backends(paths), {pod.name for pod in pods})

@@ -65,9 +65,6 @@ class Starting(ExitStack):
 
 
 class Policies(Case):
-    def to_webs(self, *sources):
-        return [probe for web in self.webs for probe in probes(sources, web.addresses, 80)]
-
     def test_new_pod_is_never_reachable(self):
         for app, node in zip("abcd", NODES * 2, strict=True):
             with Starting(node, self.servers, self.clients) as starting, repeating(starting.step, pause=0.002):

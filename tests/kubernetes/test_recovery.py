@@ -41,9 +41,6 @@ def controllers_stopped():
 
 
 class Recovery(Case):
-    def to_webs(self, *sources):
-        return [probe for web in self.webs for probe in probes(sources, web.addresses, 80)]
-
     def fail_over(self, command, seconds):
         previous = restart_controllers()
         self.addCleanup(restart_controllers)
