@@ -337,6 +337,30 @@ proptest! {
             compare_compilers(lab::node(host), &steps)?;
         }
     }
+
+    #[test]
+    fn backend_edits_compile_incrementally(steps in steps(), edits in prop::collection::vec((0..3usize, 2..7u8), 1..5)) {
+        let (host, mut world, key) = (lab::node("gamma"), World::new(), Key::new("LoadBalancer", "lb"));
+        steps.iter().for_each(|step| drop(world.step(step)));
+        let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
+        let mut previous = 1;
+        for (app, last) in edits {
+            let backends = format!("{{app: a{app}}}}}, addresses: [10.0.0.{last}, 10.0.1.{last}]");
+            let edited = lab::Input::read(&BASE_DOMAIN.replace("{app: a1}}, addresses: [10.0.0.4]", &backends));
+            world.intents.retain(|it| it.key != key);
+            world.intents.extend(edited.intents().into_iter().filter(|it| it.key == key));
+            let part = followed.affected_part(&[key.clone()].into(), &world, &world.cluster(), &verify);
+            match part.and_then(|part| followed.recompile(part)) {
+                Some(change) => apply(&mut installed, change),
+                None => {
+                    prop_assert_ne!(app, previous, "only another selector needs a full compile");
+                    (followed, installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
+                }
+            }
+            previous = app;
+            prop_assert_eq!(&installed, &overlay::compile(&world.view(), host));
+        }
+    }
 }
 
 /// The property above would be vacuous if every step fell back to a full compilation.

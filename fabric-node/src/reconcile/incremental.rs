@@ -1,6 +1,6 @@
 //! Chooses between full and incremental compilation of a domain.
 //!
-//! A domain is compiled in full when something other than endpoints or policies changed, and after a datapath error.
+//! A domain is compiled in full when something other than endpoints, policies or backends changed, and after a datapath error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

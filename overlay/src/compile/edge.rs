@@ -12,6 +12,7 @@ use super::segments::Segments;
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::edge::{Balancer, Edge, EdgeEndpoint, Frontend, Gateway};
 use crate::forwarding::{Location, Route, Router};
+use crate::object::policy::Selector;
 use crate::object::{FloatingIPSpec, Kind, LoadBalancerSpec};
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::view::View;
@@ -200,6 +201,8 @@ struct Index<'a> {
     /// By gateway and inner address.
     floating_by_inner: BTreeMap<(&'a Label, IpAddr), &'a FloatingIPSpec>,
     listed: BTreeMap<IpAddr, Vec<(&'a Label, &'a Balancer)>>,
+    /// The load balancers that have each selector.
+    selecting: BTreeMap<&'a Selector, Vec<(&'a Label, &'a Balancer)>>,
 }
 
 impl<'a> Index<'a> {
@@ -213,6 +216,7 @@ impl<'a> Index<'a> {
                 .filter_map(|(_, it)| Some(((&it.gateway, it.inner_address?), *it)))
                 .collect(),
             listed: BTreeMap::new(),
+            selecting: BTreeMap::new(),
         };
         for (endpoint, spec) in floating
             .values()
@@ -223,6 +227,9 @@ impl<'a> Index<'a> {
         for (name, balancer) in &edge.balancers {
             for address in balancer.spec.backends.addresses.iter() {
                 index.listed.entry(*address).or_default().push((name, balancer));
+            }
+            if let Some(selector) = &balancer.spec.backends.selector {
+                index.selecting.entry(selector).or_default().push((name, balancer));
             }
         }
         index
@@ -261,19 +268,12 @@ impl<'a> Index<'a> {
     }
 
     fn serves(&self, endpoint: &CompiledEndpoint<'_>) -> Vec<(Label, IpAddr, Mac)> {
-        let selects = |it: &Balancer| {
-            it.spec
-                .backends
-                .selector
-                .as_ref()
-                .is_some_and(|it| it.selects(endpoint.labels))
-        };
         let firsts = [true, false].map(|v4| self.first_address(endpoint, v4));
         let selected = self
-            .edge
-            .balancers
+            .selecting
             .iter()
-            .filter(|(_, it)| selects(it))
+            .filter(|(selector, _)| selector.selects(endpoint.labels))
+            .flat_map(|(_, balancers)| balancers.iter().copied())
             .flat_map(|it| firsts.into_iter().flatten().map(move |address| (it, address)));
         let listed = endpoint
             .own_addresses()

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::compile::ruleset::Selectors;
 use crate::forwarding::{Group, Identity};
 use crate::object::kinds::endpoint::Labels;
+use crate::object::kinds::policy::Selector;
 
 #[derive(Debug, Default)]
 pub(super) struct Identities {
@@ -39,6 +40,10 @@ impl Identities {
             self.used.remove(&identity);
             self.retired.insert(identity);
         }
+    }
+
+    pub(super) fn any_matches(&self, selector: &Selector) -> bool {
+        self.used.values().any(|it| selector.selects(&it.labels))
     }
 
     /// The content of [`crate::forwarding::Change::identities`]. `selectors` is set if the policies have changed.

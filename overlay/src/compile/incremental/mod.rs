@@ -4,11 +4,13 @@
 //!
 //! An endpoint is affected if its records changed, or if it shares or shared an exclusive resource with an affected
 //! endpoint: a MAC address, IP address, prefix or claim (`holdings`). Next hops and host ports are always included. A policy
-//! change affects no endpoint, only the groups of their `identities`.
+//! change affects no endpoint, only the groups of their `identities`. A change of a load balancer's backends affects those
+//! that join or leave.
 //!
 //! Any other change (a network, router or tunnel endpoint) requires a full compile, and
 //! [`IncrementalState::affected_part`] returns `None`. A full compile can rebuild all state kept here.
 
+mod balancers;
 mod holdings;
 mod identities;
 mod part;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 
 use membership::id::NodeId;
 
+use self::balancers::Balancers;
 use self::identities::Identities;
 use super::policies::{self, Policies};
 use super::{compile_all, compile_part};
@@ -46,6 +49,7 @@ pub struct IncrementalState {
     pub(crate) holdings: Holdings,
     policies: Policies,
     identities: Identities,
+    balancers: Balancers,
 }
 
 /// The key, location and identity of an FDB entry.
@@ -89,6 +93,7 @@ impl IncrementalState {
             holdings,
             policies,
             identities: Identities::default(),
+            balancers: Balancers::of(view),
         };
         for (at, station) in &forwarding.stations {
             followed.insert_entry(*at, station, view);
@@ -109,6 +114,13 @@ impl IncrementalState {
         let compiled = compile_part(&part.view, self.here, &elsewhere, &self.policies);
         if !self.has_same_networks(&compiled) {
             return None;
+        }
+        if part.has_balancers {
+            // An edit can change which of two clashing load balancers is the older.
+            let [old, new] = [&self.forwarding, &compiled].map(|it| it.edge.balancers.values().map(|it| &it.frontends));
+            old.eq(new).then_some(())?;
+            self.balancers = Balancers::of(&part.view);
+            self.forwarding.edge.balancers = compiled.edge.balancers;
         }
         let mut stations = BTreeMap::new();
         for name in &part.names {

@@ -27,6 +27,8 @@ pub struct Part {
     pub(super) view: View,
     /// Whether a policy has changed. Otherwise `view` has none, which saves decoding them.
     pub(super) has_policies: bool,
+    /// Whether the backends of a load balancer have changed.
+    pub(super) has_balancers: bool,
     pub(super) resources: BTreeMap<EndpointName, EndpointResources>,
 }
 
@@ -48,7 +50,7 @@ impl IncrementalState {
     /// Collects the endpoints to recompile after the `touched` keys changed. `cluster` must be the one used for the
     /// last full compile. `verify` checks a claim's signatures.
     ///
-    /// Returns `None` if a full compile is needed: something other than endpoints or policies changed, or the
+    /// Returns `None` if a full compile is needed: something other than endpoints, policies or backends changed, or the
     /// domain was deleted.
     pub fn affected_part(
         &self,
@@ -71,13 +73,22 @@ impl IncrementalState {
         if reach.claims.len() * touched.len() > 1 << 22 {
             return None;
         }
+        let mut balancers = Vec::new();
         for key in touched {
-            reach.add_changed_key(key)?;
+            let Some((Kind::LoadBalancer, name)) = Kind::of_key(key) else {
+                reach.add_changed_key(key)?;
+                continue;
+            };
+            for address in self.changed_backends(&name, records)? {
+                reach.add_holders(self.forwarding.networks.keys().map(|it| Resource::address(it, address)));
+            }
+            balancers.extend(records.object(key));
         }
+        let has_balancers = !balancers.is_empty();
         let has_policies = touched.iter().any(|key| &*key.kind == Kind::SecurityPolicy.as_str());
-        let others = Kind::ALL
-            .into_iter()
-            .filter(|kind| *kind != Kind::Endpoint && (has_policies || *kind != Kind::SecurityPolicy));
+        let others = Kind::ALL.into_iter().filter(|kind| {
+            !matches!(kind, Kind::Endpoint | Kind::LoadBalancer) && (has_policies || *kind != Kind::SecurityPolicy)
+        });
         let inputs: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
         reach.add_next_hops();
         reach.add_chain_targets();
@@ -88,18 +99,20 @@ impl IncrementalState {
             .keys()
             .flat_map(|name| records.object(&Kind::Endpoint.key(name)));
         let facts = about.iter().flat_map(|key| records.said(key));
-        let view = View::of(
+        let mut view = View::of(
             self.domain(),
-            inputs.into_iter().chain(endpoints),
+            inputs.into_iter().chain(balancers).chain(endpoints),
             facts,
             cluster,
             verify,
         )?;
+        self.balancers.add_to(&mut view);
         let names = reach.visited.keys().cloned().collect();
         Some(Part {
             names,
             view,
             has_policies,
+            has_balancers,
             resources: reach.visited,
         })
     }
