@@ -20,10 +20,15 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 /// Returns the script that replaces the table atomically.
 ///
 /// Both ends of the veth are in one namespace, so the kernel does not clear packet marks between them. Tunnel packets
-/// from the domain could inject frames into other domains.
+/// from the domain could inject frames into other domains. An invalid reply to a node port's client is not
+/// translated back, and the host would answer it with a reset that ends the connection.
 pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String {
     let [(map4, source4), (map6, source6)] = [true, false].map(|ipv4| translations(options, ipv4));
     let port = format!("\"{HOST_INTERFACE}\"");
+    let invalid = String::from_iter(options.addresses.iter().map(|address| {
+        let family = if address.is_ipv4() { "ip" } else { "ip6" };
+        format!("iifname {port} {family} daddr {address} ct state invalid counter drop comment \"invalid packet\";")
+    }));
     format!(
         r#"{DELETE}table inet fabric {{
     map node_ports4 {{ type inet_proto . inet_service : ipv4_addr . inet_service; {map4} }}
@@ -44,6 +49,7 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
     chain input {{
         type filter hook input priority 0
         iifname {port} udp dport {{ {vxlan}, {geneve} }} counter drop comment "tunnel packet from the domain"
+        {invalid}
         iifname {port} ct state new fib saddr oifname != {port} ct mark set ct mark | {REPLY_MARK}
     }}
     chain replies {{

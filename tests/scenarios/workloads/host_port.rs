@@ -182,7 +182,10 @@ fn isolation(lab: &Lab) -> Result<()> {
     })?;
     eventually("the host has counted the drops", || {
         let rules = output(&site.netns("fab1"), "nft list table inet fabric")?;
-        ensure!(rules.contains("counter") && !rules.contains("packets 0 "), "{rules}");
+        let counted = rules
+            .lines()
+            .filter(|it| it.contains(" the domain") && !it.contains("packets 0 "));
+        ensure!(counted.count() == 3, "{rules}");
         Ok(())
     })?;
 
