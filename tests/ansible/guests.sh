@@ -66,7 +66,7 @@ boot() {
 
 package_to_ping() {
     play site
-    expect 1 'systemctl is-enabled fabric-kube | grep -x disabled'
+    expect 1 'systemctl show -P ActiveState fabric-kube | grep -x inactive'
     play workloads
     pings 1 2
     play site
