@@ -129,6 +129,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         let binding = match &port.binding {
             Binding::Interface { name } => format!("interface {name}"),
             Binding::Namespace { path, interface } => format!("namespace {}, {interface}", path.display()),
+            Binding::Host => "host port".to_owned(),
         };
         let addresses = list(
             port.addresses

@@ -8,6 +8,7 @@ use super::shell::{DENIED, Shell};
 use super::{document, manifest};
 
 const PINNED: &str = "network: lan, allowedHosts: [fab1]";
+const NODE_PORT: &str = "addresses: [10.1.0.99], ports: [{port: 22, nodePort: 22}], backends: {selector: {}}";
 
 pub(super) fn apply(lab: &Lab) -> Result<()> {
     let editor = Shell::user(lab, "erin --role editor -d shop,unborn")?;
@@ -22,6 +23,10 @@ pub(super) fn apply(lab: &Lab) -> Result<()> {
             "spec.dns.forwarders",
         ),
         (document("Endpoint", "shop", "e0", PINNED), "spec.allowedHosts"),
+        (
+            document("LoadBalancer", "shop", "ssh", NODE_PORT),
+            "spec.ports.nodePort",
+        ),
         (
             document(
                 "Endpoint",
