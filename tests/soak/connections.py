@@ -87,7 +87,9 @@ class Connection:
 class LongConnections:
     def __init__(self, recorder, paths):
         self.recorder, self.paths = recorder, paths
-        self.all = [Connection(path, reader) for path in paths for reader in [False, True] * PER_PATH]
+        # Behind a node port, only a client that sends learns of a lost backend.
+        kinds = {path: [False, path.name != "node-port-lb"] * PER_PATH for path in paths}
+        self.all = [Connection(path, reader) for path in paths for reader in kinds[path]]
 
     def select(self, predicate):
         return [connection for connection in self.all if connection.sock and predicate(connection)]

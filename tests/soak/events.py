@@ -104,7 +104,9 @@ class Events:
             destination = random.choice([host for host in OTHER_HOSTS if host != guest.host])
             self.recorder.log(f"  {guest.name} from {guest.host} to {destination}")
             cutover, known = await guest.migrate(destination)
-            served = {"web": tenant.internal + tenant.public, "floating": tenant.floating}.get(guest.role, ())
+            served = {"web": tenant.internal + tenant.public + tenant.host_port, "floating": tenant.floating}.get(
+                guest.role, ()
+            )
             served += guest.addresses
             self.recorder.excuse(partial(is_lost_in_cutover, guest, served, cutover - MARGIN, known + MARGIN))
         # This event permits `policy` drops anyway.

@@ -128,6 +128,7 @@ class Tenant:
 class NatTenant(Tenant):
     """A client, load-balanced backends and two guests that take turns holding a floating IP, behind mode `nat`.
 
+    The first tenant's client also reaches the backends through a node port of API_HOST.
     With `bulk`, two more guests serve the bulk of idle connections, behind addresses that no event changes.
     """
 
@@ -145,6 +146,12 @@ class NatTenant(Tenant):
         self.snat, self.pool = external(first), external(first + 8)
         self.floating, self.public, self.bulk_floating, self.bulk_public = (external(first + n) for n in range(9, 13))
         self.internal, self.bulk_internal = inner(BACK, 100), inner(BACK, 101)
+        self.host_port = inner(FRONT, 200) if index == 0 else ()
+
+    async def start(self):
+        if self.host_port:
+            lab.sysctl(API_HOST, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+        await super().start()
 
     def uplink(self):
         return dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
@@ -156,7 +163,12 @@ class NatTenant(Tenant):
     def objects(self):
         yield from super().objects()
         yield from floating_ips("moving", self.floating, self.holder)
-        yield load_balancer("web", self.internal + self.public, self.draining)
+        yield load_balancer("web", self.internal + self.public, self.draining, node_ports=bool(self.host_port))
+        if self.host_port:
+            spec = dict(network=NETWORKS[FRONT], addresses=self.host_port, labels=dict(role="client", host="yes"))
+            yield "Endpoint", "host", spec | dict(binding=dict(node=API_HOST, host=True))
+            ingress = self.rules("from", [dict(selector=selector("client"))])
+            yield "SecurityPolicy", "host", dict(appliesTo=dict(matchLabels=dict(host="yes")), ingress=ingress)
         if self.bulk_servers:
             yield from floating_ips("bulk", self.bulk_floating, self.bulk_servers[0])
             yield load_balancer("bulk", self.bulk_internal + self.bulk_public, [])
@@ -172,7 +184,8 @@ class NatTenant(Tenant):
 
     def paths(self):
         # The guest that does not hold the floating IP uses SNAT meanwhile.
-        return self.paths_through(self.internal, self.public, self.floating, self.with_role("floating"))
+        paths = self.paths_through(self.internal, self.public, self.floating, self.with_role("floating"))
+        return paths + self.dual_stack("node-port-lb", self.client, self.host_port, 0.5)
 
     def bulk_paths(self):
         return self.paths_through(self.bulk_internal, self.bulk_public, self.bulk_floating, self.bulk_servers[:1])
@@ -196,8 +209,9 @@ def floating_ips(name, addresses, guest):
         yield "FloatingIP", f"{name}-{family}", dict(gateway="out", address=address, endpoint=guest.endpoint)
 
 
-def load_balancer(role, addresses, draining):
+def load_balancer(role, addresses, draining, node_ports=False):
     ports = [dict(port=port) for port in [80, *LONG_PORTS]] + [dict(protocol="udp", port=port) for port in (53, 69)]
+    ports = [port | dict(nodePort=port["port"]) for port in ports] if node_ports else ports
     backends = dict(selector=selector(role), draining=[guest.endpoint for guest in draining])
     check = dict(type="http", port=LONG_PORTS[0], path="/empty")
     return "LoadBalancer", role, dict(addresses=addresses, ports=ports, backends=backends, healthCheck=check)
