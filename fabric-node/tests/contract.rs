@@ -234,10 +234,10 @@ async fn commands_reach_the_daemon_with_their_author() {
             format!("delete by {me} Network red/lan cascade=true replicas=0"),
             format!("delete by {me} Network red/lan cascade=true replicas=1"),
             format!(
-                "attach by {me} red/web-1 Attach {{ netns: Some(\"web\"), ifname: Some(\"net0\"), interface: None, standby: false }}"
+                "attach by {me} red/web-1 Attach {{ netns: Some(\"web\"), ifname: Some(\"net0\"), interface: None, host: false, standby: false }}"
             ),
             format!(
-                "attach by {me} red/vm-1 Attach {{ netns: None, ifname: None, interface: Some(\"tap0\"), standby: false }}"
+                "attach by {me} red/vm-1 Attach {{ netns: None, ifname: None, interface: Some(\"tap0\"), host: false, standby: false }}"
             ),
             format!("add anchor h2 by {me}"),
             format!("rotate Cancel force false by {me}"),
