@@ -5,6 +5,7 @@ from itertools import pairwise
 from statistics import mean
 
 from .recorder import RETRANSMISSION_COUNTERS
+from .tenant import API_HOST
 
 # IPv6 multicast and announcements that nobody needs, from guests and from the hosts' own stacks.
 BACKGROUND_DROPS = {"multicast", "dad_probe", "gratuitous", "not_forwarded"}
@@ -29,6 +30,8 @@ PERMITTED_DROPS = {
 BREAKING_EVENTS = {"replace_backend", "move_floating_ip", "power_off"}
 AFTERMATH_SECONDS = 60
 AFTERMATH_DROPS = {"stale_connection", "unrelated"}
+# Behind a node port, such segments leave the host port for a client whose own connection has ended.
+NODE_PORT_DROP = "policy", API_HOST, "red/host"
 # A migrating guest is paused. Connections to a lost backend or a moved floating IP time out until they are reset.
 # A failed link loses packets until both its ends have noticed.
 PERMITTED_RETRANSMISSIONS = {
@@ -105,7 +108,9 @@ def counters(recorder):
         if previous.event in {"migrate", "replace_backend", "scale", "power_off"}:
             # A backend may still retransmit to a health check that has ended, or a DNS client refuse a late reply.
             permitted |= {"router_port"}
-        drops += [(phase, " ".join(key), count) for key, count in phase.drops.items() if key[0] not in permitted]
+        is_breaking = phase.event in BREAKING_EVENTS or phase.started < aftermath_end
+        counts = {key: count for key, count in phase.drops.items() if not (is_breaking and key == NODE_PORT_DROP)}
+        drops += [(phase, " ".join(key), count) for key, count in counts.items() if key[0] not in permitted]
     yield "planned changes cause no TCP retransmission timeout", by_event(recorder, retransmissions)
     yield "every drop is explained by its event", by_event(recorder, drops)
 
