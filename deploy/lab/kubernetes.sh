@@ -11,10 +11,10 @@ lab_kubernetes() {
     (($# == 0)) || shift
     case $command in
         demo | up) no_more "kubernetes $command takes no argument" "$@" ;;
-        kubectl | start | stop | kill)
+        kubectl | start | stop | kill | reset)
             has_kubernetes || die "lab '$lab_id' has no Kubernetes; start it with: $(script) kubernetes up"
             ;;
-        *) usage_error "kubernetes takes up, kubectl, stop, kill, start or nothing, not $command" ;;
+        *) usage_error "kubernetes takes up, kubectl, stop, kill, start, reset or nothing, not $command" ;;
     esac
     "kubernetes_$command" "$@"
 }
@@ -107,4 +107,20 @@ kubernetes_stop() {
 kubernetes_kill() {
     need_kube_node kill "$@"
     end_daemon "kubernetes/controller-$1" KILL
+}
+
+# As after a power cut, the node's pods vanish and the CNI plugin is not called. Fabric's daemon keeps running.
+kubernetes_reset() {
+    local cgroup netns
+    need_kube_node reset "$@"
+    end_daemon "kubernetes/$1" KILL
+    while read -r cgroup; do
+        within 30 remove_cgroup "$cgroup" || die "the cgroup $cgroup is still in use"
+    done <"$kube/$1/cgroups"
+    for netns in "$(pod_namespaces "$1")"/*; do
+        [[ ! -e $netns ]] || { umount --lazy "$netns" && rm "$netns"; }
+    done
+    rm -rf "$kube/$1"/{cgroups,containerd/io.containerd.{runtime.*,grpc.v1.cri/{containers,sandboxes}}}
+    make_node_cgroups "$1"
+    start_kubelet "$1"
 }

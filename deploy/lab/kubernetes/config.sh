@@ -112,6 +112,7 @@ cgroupsPerQOS: false
 enforceNodeAllocatable: []
 makeIPTablesUtilChains: false
 resolvConf: ""
+staticPodPath: "$kube/$1/manifests"
 oomScoreAdj: 0
 failSwapOn: false
 volumePluginDir: /var/lib/kubelet/volume-plugins

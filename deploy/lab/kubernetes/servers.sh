@@ -74,16 +74,21 @@ start_kube_nodes() {
 start_kube_node() {
     local dir=$kube/$1 shared
     shared=$(pod_namespaces "$1")
-    mkdir -p "$dir/cni" "$shared"
+    mkdir -p "$dir"/{cni,manifests} "$shared"
     cni_config "$1" >"$dir/cni/fabric.conflist"
     containerd_config "$1" >"$dir/containerd.toml"
-    kubelet_config >"$dir/kubelet.yaml"
+    kubelet_config "$1" >"$dir/kubelet.yaml"
     in_workload "$1" sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
     # The daemon opens the pods' namespaces by path, so their mounts must propagate out of the node's mount namespace.
     mount --bind --make-private "$shared" "$shared"
     mount --make-shared "$shared"
     make_node_cgroups "$1"
-    start_kube_server "$1" "$1" "$repo/deploy/lab/kubernetes/node.sh" "$dir" "$shared" "$(host_address "$1"),$(host_address6 "$1")"
+    start_kubelet "$1"
+}
+
+start_kubelet() {
+    start_kube_server "$1" "$1" "$repo/deploy/lab/kubernetes/node.sh" "$kube/$1" "$(pod_namespaces "$1")" \
+        "$(host_address "$1"),$(host_address6 "$1")"
 }
 
 # Prints the cgroups under which a node gets its own. In version 2, only the root may have both processes and controllers.
