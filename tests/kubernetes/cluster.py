@@ -263,6 +263,15 @@ class Case(unittest.TestCase):
     def to_webs(self, *sources):
         return [probe for web in self.webs for probe in probes(sources, web.addresses, 80)]
 
+    def node_port_probes(self, service, sources, nodes=NODES):
+        ports = service["spec"]["ports"]
+        return [
+            probe
+            for node in nodes
+            for port in ports
+            for probe in probes(sources, node.addresses, port["nodePort"], [port["name"]])
+        ]
+
     def await_backends(self, paths, *pods):
         eventually(lambda: self.servers.backends(paths), {pod.name for pod in pods})
 

@@ -9,7 +9,7 @@ import cluster
 import lab
 from cluster import DOMAIN, NODES, Case, Pod, guest, ip_blocks, office, outside, selecting
 from lab import eventually
-from probes import FAMILIES, Machine, probes, repeating
+from probes import FAMILIES, Machine, family_of, probes, repeating
 
 SIOCGIFADDR = 0x8915
 EARLY = b"early"
@@ -153,3 +153,25 @@ class Policies(Case):
         self.assertIn(f"{self.namespace}-web1", trace)
         self.assertRegex(trace, f"{self.namespace}-closed.*denies")
         self.assertRegex(lab.fabricctl(f"flows {DOMAIN} --dropped"), f"{self.namespace}-web1.*{self.namespace}-closed")
+
+    def test_ip_block_with_many_exceptions(self):
+        block = {"cidr": "10.50.0.0/16", "except": [f"10.50.{number}.12/32" for number in range(100)]}
+        self.policy(ingress=[{"from": [{"ipBlock": block}]}])
+        allowed = [probe for probe in self.to_webs(office) if family_of(probe.address) == 4]
+        self.servers.expect(allowed, self.to_webs(guest))
+
+    def test_refused_policy_isolates(self):
+        self.assert_refused_policy_isolates(spare_rules=1)
+
+    def test_refused_policy_isolates_at_a_full_quota(self):
+        self.assert_refused_policy_isolates(spare_rules=0)
+
+    def assert_refused_policy_isolates(self, spare_rules):
+        domain = lab.query(f"get domain {DOMAIN}")["spec"]
+        policies = [each["spec"] for each in lab.query(f"get securitypolicies -d {DOMAIN}")]
+        used = sum(len(each.get(direction, [])) for each in policies for direction in ("ingress", "egress"))
+        self.addCleanup(lab.apply, None, ("Domain", DOMAIN, domain | {"quota": {}}))
+        lab.apply(None, ("Domain", DOMAIN, domain | {"quota": {"rules": used + spare_rules}}))
+        policy = self.policy(name=f"refused{spare_rules}", ingress=[{"from": ip_blocks(office)}])
+        eventually(lambda: "Refused" in dict(cluster.warnings(policy)))
+        self.servers.expect(probes([office], self.clients[0].addresses, 80), self.to_webs(office, *self.clients))

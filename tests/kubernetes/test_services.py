@@ -46,15 +46,6 @@ class Services(Case):
         for probe in paths:
             self.await_backends([probe], *self.webs)
 
-    def node_port_probes(self, service, sources, nodes=NODES):
-        ports = service["spec"]["ports"]
-        return [
-            probe
-            for node in nodes
-            for port in ports
-            for probe in probes(sources, node.addresses, port["nodePort"], [port["name"]])
-        ]
-
     def test_cluster_ip(self):
         addresses = cluster_ips(self.service())
         self.assert_balanced(probes([*self.clients, office], addresses, 8000))
@@ -149,6 +140,26 @@ class Services(Case):
         self.assert_balanced(paths + probes([outside], {4: "203.0.113.41"}, 8000))
         patch(service, spec={"type": "ClusterIP", "loadBalancerIP": None})
         self.servers.expect(probes([office], cluster_ips(service), 8000), paths)
+
+    def test_services_share_a_requested_address(self):
+        address = "203.0.113.42"
+        for each in "tcp", "udp":
+            ports = [{"protocol": each.upper(), "port": 53, "targetPort": 80}]
+            service = self.service(each, type="LoadBalancer", loadBalancerIP=address, ports=ports)
+            self.assertEqual(external_ips(service)[4], address)
+        self.servers.expect(probes([outside], {4: address}, 53))
+
+    def test_service_keeps_an_address_that_becomes_an_external_ip(self):
+        service = self.service(type="LoadBalancer")
+        addresses = external_ips(service)
+        self.service("extra", externalIPs=[addresses[4]], ports=[{"port": 9000, "targetPort": 80}])
+        self.servers.expect(probes([outside], {4: addresses[4]}, 9000, ["tcp"]))
+        self.assertEqual(external_ips(service), addresses)
+        self.servers.expect(probes([outside], addresses, 8000))
+
+    def test_requested_address_may_also_be_an_external_ip(self):
+        service = self.service(type="LoadBalancer", loadBalancerIP="203.0.113.43", externalIPs=["203.0.113.43"])
+        self.assertEqual(external_ips(service)[4], "203.0.113.43")
 
     def test_host_port(self):
         ports = [{"containerPort": 80, "hostPort": 8081, "protocol": each} for each in ("TCP", "UDP")]
