@@ -9,7 +9,7 @@ use nl_wireguard::{
 use overlay::view::keys::PublicKey;
 use tokio::task::JoinHandle;
 
-use super::plan::{Configuration, PeerState, PeerUpdate, Update};
+use super::plan::{Configuration, KEEPALIVE, PeerState, PeerUpdate, Update};
 use crate::error::Error;
 use crate::sys::netlink::connect_failed;
 
@@ -73,10 +73,9 @@ fn peer((public, update): &(PublicKey, PeerUpdate)) -> WireguardPeerParsed {
     peer.public_key = Some(public.to_string());
     match *update {
         PeerUpdate::Remove => peer.flags = Some(vec![WireguardParsedPeerFlags::RemoveMe]),
-        PeerUpdate::Keepalive(seconds) => peer.persistent_keepalive = Some(seconds),
         PeerUpdate::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
-        PeerUpdate::Set { endpoint, keepalive } => {
-            (peer.endpoint, peer.persistent_keepalive) = (Some(endpoint), Some(keepalive));
+        PeerUpdate::Set(endpoint) => {
+            (peer.endpoint, peer.persistent_keepalive) = (Some(endpoint), Some(KEEPALIVE));
             peer.flags = Some(vec![WireguardParsedPeerFlags::ReplaceAllowedIps]);
             peer.allowed_ips = Some(vec![WireguardIpAddress {
                 ip_addr: endpoint.ip(),

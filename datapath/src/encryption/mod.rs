@@ -57,6 +57,8 @@ pub struct WantedEncryption {
     pub confirmed: BTreeSet<NodeId>,
     /// The hosts that WireGuard should look for at their published address again, instead of where it last heard them.
     pub silent: BTreeSet<NodeId>,
+    /// The hosts whose keys have only just changed.
+    pub recently_keyed: BTreeSet<NodeId>,
     /// The WireGuard implementation to run if the kernel has none.
     pub userspace: Option<PathBuf>,
 }

@@ -15,7 +15,7 @@ use crate::lower::flag;
 use crate::table::tables::address;
 
 /// Seconds between keepalives. They keep NAT mappings open, and a session ready for the first packet.
-const KEEPALIVE: u16 = 25;
+pub(super) const KEEPALIVE: u16 = 25;
 
 /// A WireGuard device's configuration, as it was read.
 #[derive(Debug, Default)]
@@ -45,12 +45,8 @@ pub(super) struct Update {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerUpdate {
     Remove,
-    /// Sets the endpoint, and makes its address the only allowed one.
-    Set {
-        endpoint: SocketAddr,
-        keepalive: u16,
-    },
-    Keepalive(u16),
+    /// Sets the endpoint and the keepalive, and makes the endpoint's address the only allowed one. It starts a handshake.
+    Set(SocketAddr),
     /// Leaves the allowed address alone: WireGuard drops packets while it replaces one.
     Endpoint(SocketAddr),
 }
@@ -89,15 +85,14 @@ impl Update {
                 continue;
             };
             let endpoint = SocketAddr::new(remote, theirs.port);
-            let update = match stale.remove(&theirs.public).filter(|it| it.allowed == [remote.into()]) {
-                Some(peer) if peer.keepalive != KEEPALIVE => PeerUpdate::Keepalive(KEEPALIVE),
+            let update = match stale.remove(&theirs.public) {
+                None if is_deferred(wanted, host, (local, remote)) => continue,
+                None => PeerUpdate::Set(endpoint),
+                Some(peer) if peer.allowed != [remote.into()] || peer.keepalive != KEEPALIVE => {
+                    PeerUpdate::Set(endpoint)
+                }
                 Some(_) if wanted.silent.contains(host) => PeerUpdate::Endpoint(endpoint),
                 Some(_) => continue,
-                // A keepalive starts a handshake, and two that cross cost 5 s. One host therefore waits for its next pass.
-                None => PeerUpdate::Set {
-                    endpoint,
-                    keepalive: flag(local < remote, KEEPALIVE),
-                },
             };
             peers.push((theirs.public, update));
         }
@@ -114,6 +109,12 @@ impl Update {
     }
 }
 
+/// Whether this host waits before it adds a host's new key. Two hosts often learn each other's keys at the same time,
+/// and handshakes that cross fail for 5 s. With `wireguard-go` they may also yield a session that is dead for 15 s.
+fn is_deferred(wanted: &WantedEncryption, host: &NodeId, (local, remote): (IpAddr, IpAddr)) -> bool {
+    local > remote && wanted.recently_keyed.contains(host)
+}
+
 /// Routes each host through the newest device that has completed a handshake with it, or else the newest one that has
 /// its key. A rotation thus moves no traffic to a tunnel that does not work yet.
 pub(super) fn routes(wanted: &WantedEncryption, devices: &[DeviceState]) -> BTreeMap<NodeId, Route> {
@@ -121,7 +122,8 @@ pub(super) fn routes(wanted: &WantedEncryption, devices: &[DeviceState]) -> BTre
         let (local, remote) = wanted.own.path_to(vtep)?;
         let candidates = devices.iter().filter_map(|device| {
             let peer = device.peers.get(&keys.of_epoch(device.key.epoch)?.public);
-            Some(Route {
+            let is_configured = peer.is_some() || !is_deferred(wanted, host, (local, remote));
+            is_configured.then(|| Route {
                 local,
                 remote,
                 ifindex: device.ifindex,
@@ -216,6 +218,7 @@ mod tests {
             ),
             confirmed: Default::default(),
             silent: Default::default(),
+            recently_keyed: Default::default(),
             userspace: None,
         }
     }
@@ -238,19 +241,35 @@ mod tests {
         };
         let wanted = wanted(&[(1, &[1]), (3, &[1, 2]), (4, &[1]), (5, &[1]), (7, &[2]), (8, &[])]);
         let update = Update::of(&now, &key(2, 1), &private(2, 1), &wanted);
-        let set = |number, keepalive| PeerUpdate::Set {
-            endpoint: (ip(number), 7792).into(),
-            keepalive,
-        };
-        let expected = [
-            (1, set(1, 0)),
-            (3, set(3, KEEPALIVE)),
-            (5, PeerUpdate::Keepalive(KEEPALIVE)),
-            (6, PeerUpdate::Remove),
-        ];
+        let set = |number| PeerUpdate::Set((ip(number), 7792).into());
+        let expected = [(1, set(1)), (3, set(3)), (5, set(5)), (6, PeerUpdate::Remove)];
         let expected = expected.map(|(number, update)| (key(number, 1).public, update));
         assert_eq!(BTreeMap::from_iter(update.peers), expected.into());
         assert_eq!((update.private, update.port), (None, None));
+    }
+
+    #[test]
+    fn only_the_lower_address_adds_a_new_key_at_once() {
+        let now = Configuration {
+            private: Some(private(2, 1)),
+            port: 7792,
+            peers: [peer(0, 1, KEEPALIVE, SHAKEN)].into(),
+        };
+        let mut wanted = wanted(&[(0, &[1, 2]), (1, &[1]), (3, &[1])]);
+        wanted.recently_keyed = [0, 1, 3].map(host).into();
+        let update = Update::of(&now, &key(2, 1), &private(2, 1), &wanted);
+        assert_eq!(
+            update.peers,
+            [(key(3, 1).public, PeerUpdate::Set((ip(3), 7792).into()))]
+        );
+        let device = DeviceState {
+            key: key(2, 1),
+            ifindex: 1,
+            userspace: false,
+            peers: now.peers,
+        };
+        let routes = routes(&wanted, &[device]);
+        assert_eq!([0, 1, 3].map(|it| routes.contains_key(&host(it))), [true, false, true]);
     }
 
     #[test]
@@ -278,7 +297,7 @@ mod tests {
         };
         let update = Update::of(&now, &key(2, 1), &private(2, 1), &wanted(&[(4, &[1])]));
         assert_eq!((update.private, update.port), (Some(private(2, 1)), Some(7792)));
-        assert!(matches!(update.peers[..], [(_, PeerUpdate::Set { .. })]));
+        assert!(matches!(update.peers[..], [(_, PeerUpdate::Set(_))]));
     }
 
     #[test]

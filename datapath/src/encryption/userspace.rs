@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::plan::{Configuration, PeerState, PeerUpdate, Update};
+use super::plan::{Configuration, KEEPALIVE, PeerState, PeerUpdate, Update};
 use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink};
 
@@ -84,13 +84,12 @@ pub(super) async fn write(name: &str, update: &Update) -> Result<(), Error> {
         line("public_key", &HEXLOWER.encode(&public.0));
         match change {
             PeerUpdate::Remove => line("remove", &true),
-            PeerUpdate::Keepalive(seconds) => line("persistent_keepalive_interval", seconds),
             PeerUpdate::Endpoint(endpoint) => line("endpoint", endpoint),
-            PeerUpdate::Set { endpoint, keepalive } => {
+            PeerUpdate::Set(endpoint) => {
                 line("endpoint", endpoint);
                 line("replace_allowed_ips", &true);
                 line("allowed_ip", &IpNet::from(endpoint.ip()));
-                line("persistent_keepalive_interval", keepalive);
+                line("persistent_keepalive_interval", &KEEPALIVE);
             }
         }
     }

@@ -32,6 +32,7 @@ fn encrypt(host: &Host, other: &Host, epochs: &[u64]) -> AppliedEncryption {
         hosts: [(other.node, (other.vtep(), published))].into(),
         confirmed: [].into(),
         silent: [].into(),
+        recently_keyed: [].into(),
         userspace: Some("wireguard-go".into()),
     })
 }

@@ -3,14 +3,14 @@
 //! All hosts set up encryption as soon as any domain uses it, so that tunnels are ready before a workload arrives. A
 //! host keeps it until it reboots, because a peer whose daemon is down may still send through it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use datapath::{AppliedEncryption, WantedEncryption};
 use membership::id::{NodeId, Scope};
 use membership::service::FactWrite;
-use overlay::fact::Content as _;
+use overlay::fact::{Content as _, Vtep};
 use overlay::name::DomainName;
 use overlay::object::domain::Encryption;
 use overlay::view::keys::{ClusterKeys, TunnelKey, TunnelKeys};
@@ -29,6 +29,8 @@ use crate::encryption::rotation::{Retirement, awaited_hosts};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the endpoints of failed tunnels are set again. In between, WireGuard may learn one behind a NAT.
 const ENDPOINT_RESET_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a host's keys count as new. It exceeds the time in which a fact usually reaches all hosts.
+const NEW_KEY_TIME: Duration = Duration::from_millis(500);
 
 /// The reconciler's state of encryption.
 #[derive(Debug)]
@@ -42,6 +44,10 @@ pub(crate) struct Encryptor {
     saved: KeyFile,
     retirement: Retirement,
     endpoints_reset: Instant,
+    /// The other hosts' keys in the last pass.
+    peer_keys: BTreeMap<NodeId, Vec<TunnelKey>>,
+    /// When each host's keys changed, if that was recently.
+    key_changes: BTreeMap<NodeId, Instant>,
     /// `None` while this host does not use encryption.
     pub(super) applied: watch::Sender<Option<AppliedEncryption>>,
 }
@@ -57,12 +63,27 @@ impl Encryptor {
             file,
             retirement: Retirement::default(),
             endpoints_reset: Instant::now(),
+            peer_keys: BTreeMap::new(),
+            key_changes: BTreeMap::new(),
             applied: watch::Sender::default(),
         }
     }
 
     fn is_active(&self) -> bool {
         self.applied.borrow().is_some()
+    }
+
+    /// Records the hosts' keys, and returns the hosts whose keys are new. Those of the first pass are not.
+    fn recently_keyed(&mut self, hosts: &BTreeMap<NodeId, (Vtep, TunnelKeys)>) -> BTreeSet<NodeId> {
+        let current = BTreeMap::from_iter(hosts.iter().map(|(host, (_, it))| (*host, it.keys.clone())));
+        let previous = std::mem::replace(&mut self.peer_keys, current);
+        let changed = previous
+            .iter()
+            .filter(|(host, keys)| self.peer_keys.get(*host) != Some(*keys));
+        self.key_changes
+            .extend(changed.map(|(host, _)| (*host, Instant::now())));
+        self.key_changes.retain(|_, time| time.elapsed() < NEW_KEY_TIME);
+        self.key_changes.keys().copied().collect()
     }
 
     fn save(&mut self, node: NodeId) -> Result<(), String> {
@@ -124,25 +145,26 @@ impl Reconciler {
             self.encryptor.endpoints_reset = Instant::now();
             silent.clone_from(&self.unreachable.encrypted_down);
         }
+        let with_keys = |(host, vtep)| (host, (vtep, keys.0.get(&host).cloned().unwrap_or_default()));
+        let hosts = BTreeMap::from_iter(vteps.into_iter().map(with_keys));
+        let recently_keyed = self.encryptor.recently_keyed(&hosts);
         let (settings, file) = (&self.encryptor.settings, &mut self.encryptor.file);
         let epochs = Vec::from_iter(file.keys.keys().copied());
         file.set_epochs(&self.encryptor.retirement.kept_epochs(&keys, &epochs, Instant::now()));
         // While no domain is encrypted, a host without a key has only rebooted.
         file.confirmed
-            .retain(|host| vteps.contains_key(host) && (is_used || keys.0.contains_key(host)));
+            .retain(|host| hosts.contains_key(host) && (is_used || keys.0.contains_key(host)));
         let own_keys = file
             .keys
             .iter()
             .map(|(epoch, key)| (TunnelKey::new(*epoch, key, settings.port), key.clone()));
-        let hosts = vteps
-            .into_iter()
-            .map(|(host, vtep)| (host, (vtep, keys.0.get(&host).cloned().unwrap_or_default())));
         let wanted = WantedEncryption {
             own,
             keys: own_keys.collect(),
-            hosts: hosts.collect(),
+            hosts,
             confirmed: file.confirmed.clone(),
             silent,
+            recently_keyed,
             userspace: settings.userspace.clone(),
         };
         let applied = self
