@@ -1,12 +1,12 @@
 //! The nftables rules of the host port. They keep the host from forwarding for the domain, and translate node ports.
 
-use std::fmt::Write as _;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
 
 use overlay::fact::HOST_INTERFACE;
-use overlay::forwarding::HostOptions;
+use overlay::forwarding::{HostOptions, NodePort};
+use overlay::object::load_balancer::ServiceProtocol;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -22,8 +22,13 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 /// Both ends of the veth are in one namespace, so the kernel does not clear packet marks between them. Tunnel packets
 /// from the domain could inject frames into other domains. An invalid reply to a node port's client is not
 /// translated back, and the host would answer it with a reset that ends the connection.
+///
+/// The kernel translates a flow only by its first packet, and a UDP flow may never end. Each target therefore has its own
+/// conntrack zone, in which a flow starts afresh when its node port is added or changed.
 pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String {
-    let [(map4, source4), (map6, source6)] = [true, false].map(|ipv4| translations(options, ipv4));
+    let [map4, map6] = [true, false].map(|ipv4| elements(options, ipv4, translation));
+    let [zones4, zones6] = [true, false].map(|ipv4| elements(options, ipv4, zone));
+    let [source4, source6] = [true, false].map(|ipv4| source_translation(options, ipv4));
     let port = format!("\"{HOST_INTERFACE}\"");
     let invalid = String::from_iter(options.addresses.iter().map(|address| {
         let family = if address.is_ipv4() { "ip" } else { "ip6" };
@@ -33,6 +38,14 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
         r#"{DELETE}table inet fabric {{
     map node_ports4 {{ type inet_proto . inet_service : ipv4_addr . inet_service; {map4} }}
     map node_ports6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; {map6} }}
+    map zones4 {{ typeof udp dport : ct zone; {zones4} }}
+    map zones6 {{ typeof udp dport : ct zone; {zones6} }}
+    chain zones {{
+        meta l4proto udp ip daddr != 127.0.0.0/8 fib daddr type local ct original zone set udp dport map @zones4
+        meta l4proto udp ip6 daddr != ::1 fib daddr type local ct original zone set udp dport map @zones6
+    }}
+    chain zone_inbound {{ type filter hook prerouting priority -300; jump zones; }}
+    chain zone_local {{ type filter hook output priority -300; jump zones; }}
     chain node_ports {{
         ip daddr != 127.0.0.0/8 fib daddr type local dnat ip to meta l4proto . th dport map @node_ports4
         ip6 daddr != ::1 fib daddr type local dnat ip6 to meta l4proto . th dport map @node_ports6
@@ -67,29 +80,44 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
     )
 }
 
-/// One family's map elements, and its statement for the source. That is the host's own address if possible, so that
-/// policies can tell the clients of node ports from the host's processes.
-fn translations(options: &HostOptions, ipv4: bool) -> (String, String) {
-    let mut elements = String::new();
-    for (key, target) in options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4) {
-        let _ = write!(
-            elements,
-            "{} . {} : {} . {}, ",
-            key.protocol as u8,
-            key.port,
-            target.ip(),
-            target.port()
-        );
+/// The elements of a map of one family's node ports.
+fn elements(options: &HostOptions, ipv4: bool, element: fn(&NodePort, &SocketAddr) -> Option<String>) -> String {
+    let ports = options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4);
+    match Vec::from_iter(ports.filter_map(|(key, target)| element(key, target))) {
+        elements if elements.is_empty() => String::new(),
+        elements => format!("elements = {{ {} }};", elements.join(", ")),
     }
-    if !elements.is_empty() {
-        elements = format!("elements = {{ {elements}}};");
-    }
-    let source = match options.addresses.iter().find(|it| it.is_ipv4() == ipv4) {
+}
+
+fn translation(key: &NodePort, target: &SocketAddr) -> Option<String> {
+    Some(format!(
+        "{} . {} : {} . {}",
+        key.protocol as u8,
+        key.port,
+        target.ip(),
+        target.port()
+    ))
+}
+
+/// A hash of the target that is the same in every release. It is never 0, the zone of untranslated flows.
+fn zone(key: &NodePort, target: &SocketAddr) -> Option<String> {
+    const PRIME: u32 = 65_521;
+    let zone = target
+        .to_string()
+        .bytes()
+        .fold(0, |hash, byte| (hash * 256 + u32::from(byte)) % PRIME)
+        + 1;
+    (key.protocol == ServiceProtocol::Udp).then(|| format!("{} : {zone}", key.port))
+}
+
+/// Uses the host's own address if possible, so that policies can tell the clients of node ports from the host's
+/// processes.
+fn source_translation(options: &HostOptions, ipv4: bool) -> String {
+    match options.addresses.iter().find(|it| it.is_ipv4() == ipv4) {
         Some(IpAddr::V4(address)) => format!("snat ip to {address} fully-random"),
         Some(IpAddr::V6(address)) => format!("snat ip6 to {address} fully-random"),
         None => "masquerade fully-random".to_owned(),
-    };
-    (elements, source)
+    }
 }
 
 pub(super) async fn exists() -> bool {

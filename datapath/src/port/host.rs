@@ -16,6 +16,7 @@ use tracing::warn;
 use super::binding::{HostInterfaces, Waiting};
 use super::firewall::{self, REPLY_MARK};
 use super::guest::{self, GuestConfig};
+use super::iptables;
 use crate::error::Error;
 use crate::sys::links::{ALIAS, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
@@ -110,6 +111,7 @@ pub(crate) async fn repair(netlink: &Netlink, port: &mut Option<HostPort>) -> Re
         *port = None;
         return Ok(());
     }
+    iptables::reconcile(true).await;
     wanted.set_up(netlink, firewall::exists().await.then_some(wanted)).await
 }
 
@@ -127,6 +129,7 @@ pub(super) async fn remove(netlink: &Netlink) {
     if let Err(error) = firewall::remove().await {
         warn!(error = error.with_causes(), "cannot remove the host port's firewall");
     }
+    iptables::reconcile(false).await;
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         // A family without an address has no rule.
         let _ = netlink.handle.rule().del(reply_rule(family)).execute().await;

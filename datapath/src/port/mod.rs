@@ -5,6 +5,7 @@ pub(crate) mod carrier;
 mod firewall;
 pub(crate) mod guest;
 pub(crate) mod host;
+mod iptables;
 pub(crate) mod process;
 pub(crate) mod setup;
 pub(crate) mod veth;

@@ -1,6 +1,6 @@
 //! The host port, and node ports. fab1 and fab2 have one; fab3 is a client on the underlay.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -24,6 +24,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("hosts_and_workloads_reach_each_other", reach),
         step("a_node_port_leads_to_workloads_and_to_hosts", node_ports),
+        step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
         step("a_host_port_connects_nothing_but_its_host", isolation),
         step("a_host_port_survives_a_firewall_reload_and_leaves_nothing", lifetime),
     ]
@@ -154,6 +155,37 @@ fn node_ports(lab: &Lab) -> Result<()> {
     site.remove()
 }
 
+/// The clients keep their source ports, and begin before the node port exists.
+fn udp_flow(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "udp-flow")?;
+    let bind = |name, port| inside(&site.netns(name), || Ok(UdpSocket::bind(("::", port))?));
+    let clients = [bind("fab3", 0)?, bind("fab1", 0)?];
+    let ([ipv4, ipv6], [backend4, backend6]) = (VIP.addresses(), FAR.addresses());
+    for port in [53, 54] {
+        let server = bind("vm", port)?;
+        let flows = || clients.iter().flat_map(|client| own(0).map(|node| (client, node)));
+        flows().try_for_each(|(client, node)| client.send_to(b"early", (node, 30053)).map(drop))?;
+        let spec = format!(
+            "addresses: [{ipv4}, '{ipv6}'], ports: [{{protocol: udp, port: {port}, nodePort: 30053}}],
+             backends: {{addresses: [{backend4}, '{backend6}']}}"
+        );
+        site.tenant.apply(&[object("LoadBalancer", "dns", &spec)])?;
+        for (client, node) in flows() {
+            [client, &server]
+                .iter()
+                .try_for_each(|it| it.set_read_timeout(Some(TIMEOUT)))?;
+            eventually(format!("{node} leads to port {port}"), || {
+                client.send_to(b"?", (node, 30053))?;
+                server.send_to(b"!", server.recv_from(&mut [0; 8])?.1)?;
+                let from = client.recv_from(&mut [0; 8])?.1;
+                ensure!((from.ip().to_canonical(), from.port()) == (node, 30053), "{from}");
+                Ok(())
+            })?;
+        }
+    }
+    site.remove()
+}
+
 fn isolation(lab: &Lab) -> Result<()> {
     let site = Site::create(lab, "isolated")?;
     let is_blocked = |client, to: IpAddr, server| {
@@ -178,7 +210,7 @@ fn isolation(lab: &Lab) -> Result<()> {
         "{routes}"
     );
     inside(&site.vm.netns.name, || {
-        Ok(std::net::UdpSocket::bind("0.0.0.0:0")?.send_to(&[0; 64], (own(0)[0], 4789))?)
+        Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(&[0; 64], (own(0)[0], 4789))?)
     })?;
     eventually("the host has counted the drops", || {
         let rules = output(&site.netns("fab1"), "nft list table inet fabric")?;
