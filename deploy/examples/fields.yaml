@@ -264,6 +264,8 @@ spec:
       matchLabels: { app: web }
     #addresses: [10.0.0.11]
     #draining: [web-1]
+    # Clients of internal addresses reach only the backends on their own host. Needs cluster version 7.
+    #sameHost: true
   # none or clientAddress.
   #affinity: none
   #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s }

@@ -32,7 +32,7 @@ pub(super) fn compile(
         ..Edge::default()
     };
     let floating = floating_ips(view, &edge, report);
-    edge.balancers = balancers(view, segments, &edge, &floating, report);
+    edge.balancers = balancers(view, here, segments, &edge, &floating, report);
     if !edge.is_empty() {
         let index = Index::new(&edge, segments, &floating);
         edge.members = admitted
@@ -120,6 +120,7 @@ fn floating_ips<'a>(view: &'a View, edge: &Edge, report: &mut Report) -> Floatin
 
 fn balancers(
     view: &View,
+    here: NodeId,
     segments: &Segments,
     edge: &Edge,
     floating: &FloatingIPs<'_>,
@@ -133,7 +134,7 @@ fn balancers(
             let other = floating.get(&address).map(|(other, _)| format!("FloatingIP {other}"));
             let other = other.or_else(|| ports().find_map(|port| Some(format!("LoadBalancer {}", taken.get(&port)?))));
             match other.map_or_else(
-                || frontend(spec, address, segments, edge),
+                || frontend(spec, address, here, segments, edge),
                 |other| Err(Cause::AddressConflict(address.into(), other)),
             ) {
                 Ok(frontend) => {
@@ -154,12 +155,19 @@ fn balancers(
     balancers
 }
 
-fn frontend(spec: &LoadBalancerSpec, address: IpAddr, segments: &Segments, edge: &Edge) -> Result<Frontend, Cause> {
+fn frontend(
+    spec: &LoadBalancerSpec,
+    address: IpAddr,
+    here: NodeId,
+    segments: &Segments,
+    edge: &Edge,
+) -> Result<Frontend, Cause> {
     if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pool_contains(address)) {
         return Ok(Frontend {
             address,
             network: None,
             scope: gateway.networks.clone(),
+            only_host: None,
         });
     }
     let has_it = |network| {
@@ -181,6 +189,7 @@ fn frontend(spec: &LoadBalancerSpec, address: IpAddr, segments: &Segments, edge:
         address,
         network: Some(network.clone()),
         scope,
+        only_host: spec.backends.same_host.then_some(here),
     })
 }
 

@@ -141,7 +141,8 @@ impl Frontend {
     pub fn pool(&self, backends: &[Backend<'_>]) -> Vec<IpAddr> {
         let own = backends
             .iter()
-            .filter(|it| self.reaches(&it.member.network, it.address));
+            .filter(|it| self.reaches(&it.member.network, it.address))
+            .filter(|it| self.only_host.is_none_or(|host| host == it.member.host));
         let up_to = |worst| {
             own.clone()
                 .filter(|it| it.state <= worst)

@@ -97,6 +97,8 @@ pub struct Frontend {
     pub network: Option<NetworkName>,
     /// The networks of its clients and backends.
     pub scope: BTreeSet<NetworkName>,
+    /// The clients' host, if only its backends may be used.
+    pub only_host: Option<NodeId>,
 }
 
 /// An attached endpoint's NAT and load balancing state.

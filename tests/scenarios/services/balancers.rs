@@ -1,10 +1,13 @@
 //! Load balancers spread TCP and UDP from inside and outside, and preserve the client's address.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::netns::{Netns, output};
+use fabric_tests::netns::{Netns, inside, output};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{lan, object};
@@ -40,6 +43,8 @@ fn serves(world: &World) -> Result<()> {
         let client = &site.vms[2];
         site.path(&client.netns, client.nic.addresses(), &site.vms[1], site.public())
             .connects()?;
+        same_host(site)?;
+        refuses_without_backends(site)?;
     }
     Ok(())
 }
@@ -107,6 +112,46 @@ pub(super) fn spreads(site: &Site<'_>, backends: &[usize], connections: &mut Con
         };
         eventually("UDP", || check(udp_replies(from, to)?))?;
         check(connections.open(from, to, 80, SAMPLES)?)?;
+    }
+    Ok(())
+}
+
+/// An internal client reaches only the backend on its host, which is itself. External clients reach all.
+fn same_host(site: &Site<'_>) -> Result<()> {
+    let (client, service) = (&site.vms[2], SERVICE.addresses());
+    site.tenant
+        .apply(&[site.balancer(&format!("{SELECTOR}, sameHost: true"), "")])?;
+    let own = BTreeSet::from(service.map(|ip| format!("{}/{} {ip}", site.tenant.domain, client.nic.name)));
+    eventually("the backends", || {
+        let (inside, outside) = (
+            udp_replies(&client.netns, service)?,
+            udp_replies(&site.world.remote, site.public())?,
+        );
+        ensure!(inside == own && outside.len() == 6, "{inside:?} {outside:?}");
+        Ok(())
+    })
+}
+
+fn refuses_without_backends(site: &Site<'_>) -> Result<()> {
+    site.tenant
+        .apply(&[site.balancer("selector: {matchLabels: {app: none}}", "")])?;
+    for (from, addresses) in [
+        (&site.vms[2].netns, SERVICE.addresses()),
+        (&site.world.remote, site.public()),
+    ] {
+        for to in addresses.map(|ip| SocketAddr::new(ip, 80)) {
+            eventually(format!("{to} refuses"), || {
+                let socket = udp(from, (to.ip(), to.port()))?;
+                socket.send(b"?")?;
+                // Shorter than the first retransmission.
+                let stream = inside(&from.name, || {
+                    Ok(TcpStream::connect_timeout(&to, Duration::from_millis(900)))
+                })?;
+                let errors = [stream.err(), socket.recv(&mut [0; 64]).err()].map(|it| it.map(|it| it.kind()));
+                ensure!(errors == [Some(ErrorKind::ConnectionRefused); 2], "{errors:?}");
+                Ok(())
+            })?;
+        }
     }
     Ok(())
 }

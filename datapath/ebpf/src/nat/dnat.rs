@@ -52,7 +52,7 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
             return Err(stale::end(walk));
         }
         copy(&mut walk.gateway, &walk.key.destination);
-        answer::no_host(walk);
+        answer::refuse(walk);
         return Err(reason);
     }
     set_target_port(walk, service);

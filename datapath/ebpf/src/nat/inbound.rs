@@ -21,7 +21,7 @@ use crate::base::{address, entry};
 use crate::output::encryption;
 use crate::parse::icmp::{self, Kind};
 use crate::stage::switch::deliver_to;
-use crate::stage::{route, sanity};
+use crate::stage::{answer, route, sanity};
 
 /// Whether the packet came from this host's external interface.
 #[inline(always)]
@@ -200,7 +200,7 @@ fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
     let service = balance::service(walk).ok_or(Reason::NoTranslation)?;
     if is_direct(walk) {
         search::forget_backend(walk);
-        balance::choose_sticky(walk, service)?;
+        balance::choose_sticky(walk, service).inspect_err(|_| answer::refuse(walk))?;
     } else if frame_kind(walk) == FRAME_DIRECT {
         let chosen = chosen_address(walk).ok_or(Reason::NoBackend)?;
         copy(&mut walk.nat.leaves.destination, chosen);

@@ -34,7 +34,7 @@ fn try_reset(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     copy(&mut walk.leg.key.tuple, &walk.nat.subject);
     context::describe(packet, walk)?;
     // A second RST passes the pipeline as the workload's. It ends the connection in conntrack, and at the peer if it gets there.
-    if !walk.tunnelled() {
+    if !walk.tunnelled() && reply::resets_destination(&walk.leg.headers) {
         reply::build(packet, walk, context, false)?;
         // SAFETY: the context is the program's own.
         unsafe { bpf_clone_redirect(packet.skb(), packet.ifindex(), BPF_F_INGRESS.into()) };

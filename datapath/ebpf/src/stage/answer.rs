@@ -1,14 +1,19 @@
 //! Saying to a workload why its packet went nowhere: notes in the walk, from which `router.rs` makes an ICMP error.
 
-use crate::base::walk::{ANSWER_NONE, IP_LATER, Walk};
+use datapath_common::connection::RST;
+
+use crate::base::headers::protocol;
+use crate::base::walk::{ANSWER_NONE, ANSWER_RESET, IP_LATER, Walk};
 use crate::parse::icmp::{self, TIME_EXCEEDED, TIME_EXCEEDED6, TOO_BIG6, UNREACHABLE, UNREACHABLE6};
 
 /// Codes of "unreachable": of ICMP, and of ICMPv6.
 const NETWORK: u32 = 0;
 const HOST: u32 = 1;
+const PORT: u32 = 3;
 const FRAGMENTATION_NEEDED: u32 = 4;
 const NO_ROUTE6: u32 = 0;
 const ADDRESS6: u32 = 3;
+const PORT6: u32 = 4;
 
 /// The TTL or hop limit ran out.
 #[inline(always)]
@@ -26,6 +31,16 @@ pub fn no_route(walk: &mut Walk) {
 #[inline(always)]
 pub fn no_host(walk: &mut Walk) {
     say(walk, UNREACHABLE << 8 | HOST, UNREACHABLE6 << 8 | ADDRESS6);
+}
+
+/// No server listens on the port, so the client gets "connection refused".
+#[inline(never)]
+pub fn refuse(walk: &mut Walk) {
+    if walk.key.protocol != protocol::TCP.into() {
+        say(walk, UNREACHABLE << 8 | PORT, UNREACHABLE6 << 8 | PORT6);
+    } else if walk.ip.tcp & RST == 0 {
+        walk.answer = ANSWER_RESET;
+    }
 }
 
 /// It is longer than `mtu`.

@@ -55,7 +55,10 @@ impl IncrementalState {
             self.forwarding.edge.members.len() == self.primary.len()
                 && !selectors.any(|it| self.identities.any_matches(it))
         };
-        if new != *old || backends.selector != old.backends.selector && !selects_none() {
+        if new != *old
+            || backends.same_host != old.backends.same_host
+            || backends.selector != old.backends.selector && !selects_none()
+        {
             return None;
         }
         let [before, after] = [&old.backends, &backends].map(|it| BTreeSet::from_iter(it.addresses.iter().copied()));

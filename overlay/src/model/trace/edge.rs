@@ -11,26 +11,27 @@ use crate::model::nat::{TUNNEL_PORTS, UDP, is_routed};
 use crate::model::stage::owner::longest_match;
 use crate::object::Kind;
 use crate::object::gateway::GatewayMode;
-use crate::types::name::NetworkName;
 
 impl Tracer {
     /// Calls `next` once for each backend, or once with the path unchanged if the destination is not a load balancer.
     pub(super) fn balance(
         &self,
         path: Path,
-        client: Option<&NetworkName>,
+        client: Option<Workload<'_>>,
         next: &dyn Fn(Path) -> Vec<Path>,
     ) -> Vec<Path> {
         let (edge, to) = (&self.domain.edge, path.tuple.destination);
         let service = edge.balancers.iter().find_map(|(name, it)| {
             let frontend = it.frontends.iter().find(|it| {
-                it.address == to.ip() && client.map_or(it.network.is_none(), |network| it.scope.contains(network))
+                it.address == to.ip() && client.map_or(it.network.is_none(), |client| it.scope.contains(client.network))
             })?;
             let port = it
                 .spec
                 .ports
                 .iter()
                 .find(|it| (it.protocol as u8, it.port.get()) == (path.tuple.protocol, to.port()))?;
+            let mut frontend = frontend.clone();
+            frontend.only_host = frontend.only_host.and(client).map(|it| it.host);
             Some((name, frontend, port.target()))
         });
         let Some((name, frontend, port)) = service else {
@@ -46,7 +47,8 @@ impl Tracer {
         };
         let object = Some((Kind::LoadBalancer, name));
         if backends.is_empty() {
-            return path.dropped("no_backend", object, "no backend is attached".into());
+            let place = frontend.only_host.map_or("", |_| " on the client's host");
+            return path.dropped("no_backend", object, format!("no backend is attached{place}"));
         }
         let paths = backends.into_iter().flat_map(|backend| {
             let mut path = path.clone();

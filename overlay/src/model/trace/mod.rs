@@ -189,7 +189,7 @@ impl Tracer {
             Some((Kind::Endpoint, &from.station.endpoint)),
             format!("{source} in network {}", from.network),
         );
-        self.balance(path, Some(from.network), &|path| self.forward(path, from))
+        self.balance(path, Some(from), &|path| self.forward(path, from))
     }
 
     /// Whether packets from an address can only come through a gateway.

@@ -36,6 +36,9 @@ impl Spec {
         if matches!(self, Self::LoadBalancer(spec) if spec.ports.iter().any(|it| it.node_port.is_some())) {
             return (7, Some("ports.nodePort"));
         }
+        if matches!(self, Self::LoadBalancer(spec) if spec.backends.same_host) {
+            return (7, Some("backends.sameHost"));
+        }
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
         newer

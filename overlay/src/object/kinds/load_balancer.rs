@@ -84,6 +84,9 @@ pub struct Backends {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub draining: Bounded<Label, 256>,
+    /// Clients of the internal addresses reach only the backends on their own host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub same_host: bool,
 }
 
 /// A periodic check of each backend.
