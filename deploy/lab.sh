@@ -41,6 +41,7 @@ usage: lab.sh [--id LAB] COMMAND
   kubernetes up                           start Kubernetes with the nodes fab1 and fab2; makes a lab if none is up
   kubernetes kubectl ARGUMENT…            run kubectl, as admin; the only image is localhost/busybox:lab
   kubernetes stop|kill|start NODE         SIGTERM, SIGKILL or start its fabric-kube controller
+  kubernetes reset NODE                   kill its kubelet, containerd and pods without CNI DEL, and start the node again
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;

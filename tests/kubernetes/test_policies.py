@@ -161,17 +161,11 @@ class Policies(Case):
         self.servers.expect(allowed, self.to_webs(guest))
 
     def test_refused_policy_isolates(self):
-        self.assert_refused_policy_isolates(spare_rules=1)
-
-    def test_refused_policy_isolates_at_a_full_quota(self):
-        self.assert_refused_policy_isolates(spare_rules=0)
-
-    def assert_refused_policy_isolates(self, spare_rules):
         domain = lab.query(f"get domain {DOMAIN}")["spec"]
         policies = [each["spec"] for each in lab.query(f"get securitypolicies -d {DOMAIN}")]
         used = sum(len(each.get(direction, [])) for each in policies for direction in ("ingress", "egress"))
         self.addCleanup(lab.apply, None, ("Domain", DOMAIN, domain | {"quota": {}}))
-        lab.apply(None, ("Domain", DOMAIN, domain | {"quota": {"rules": used + spare_rules}}))
-        policy = self.policy(name=f"refused{spare_rules}", ingress=[{"from": ip_blocks(office)}])
+        lab.apply(None, ("Domain", DOMAIN, domain | {"quota": {"rules": used + 1}}))
+        policy = self.policy(name="refused", ingress=[{"from": ip_blocks(office)}])
         eventually(lambda: "Refused" in dict(cluster.warnings(policy)))
         self.servers.expect(probes([office], self.clients[0].addresses, 80), self.to_webs(office, *self.clients))

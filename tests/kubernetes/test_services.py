@@ -55,6 +55,11 @@ class Services(Case):
     def test_backend_reaches_itself(self):
         self.assert_balanced(probes(self.webs, cluster_ips(self.service()), 8000))
 
+    def test_internal_traffic_policy_local(self):
+        addresses = cluster_ips(self.service(internalTrafficPolicy="Local"))
+        for node, client, web in zip(NODES, self.clients, self.webs, strict=True):
+            self.await_backends(probes([node, client], addresses, 8000), web)
+
     def test_single_family(self):
         for family in 4, 6:
             service = self.service(f"web{family}", ipFamilyPolicy="SingleStack", ipFamilies=[f"IPv{family}"])

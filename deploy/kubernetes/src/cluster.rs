@@ -72,6 +72,8 @@ pub struct Cluster {
     pub(crate) slices: BTreeMap<Name, BTreeMap<String, EndpointSlice>>,
     /// The external addresses of the Services of type LoadBalancer.
     pub(crate) assigned: BTreeMap<Name, Vec<IpAddr>>,
+    /// The `externalIPs` that are served.
+    pub(crate) external_ips: BTreeMap<Name, Vec<IpAddr>>,
     pub(crate) domain: Domain,
     /// The sources that must be rendered again.
     pub outdated: BTreeSet<Source>,

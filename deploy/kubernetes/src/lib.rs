@@ -15,19 +15,18 @@ pub mod render;
 
 use std::path::Path;
 
-use anyhow::Context as _;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use anyhow::{Context as _, anyhow};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 
 /// Connects with a kubeconfig file, or else as the service account of the pod that it runs in.
 async fn connect(kubeconfig: Option<&Path>) -> anyhow::Result<kube::Client> {
     let config = match kubeconfig {
         Some(path) => {
             // A parser's error may quote the file, which holds a token.
-            let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-            let file = Kubeconfig::from_yaml(&text)
-                .and_then(|_| Kubeconfig::read_from(path))
-                .ok();
-            let file = file.with_context(|| format!("{} is not a valid kubeconfig", path.display()))?;
+            let file = Kubeconfig::read_from(path).map_err(|error| match error {
+                KubeconfigError::ReadConfig(cause, _) => anyhow!("cannot read {}: {cause}", path.display()),
+                _ => anyhow!("{} is not a valid kubeconfig", path.display()),
+            })?;
             kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?
         }
         None => kube::Config::incluster().context("pass --kubeconfig")?,

@@ -1,8 +1,9 @@
-//! Assigns the addresses of the gateway's pool to the Services of type LoadBalancer.
+//! Assigns the addresses of the gateway's pool to Services: those of type LoadBalancer, and those with `externalIPs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 
 use crate::cluster::{Cluster, Name, Source};
@@ -45,26 +46,76 @@ pub(crate) fn published(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|it| it.ip.as_ref()?.parse().ok()).collect()
 }
 
+pub(crate) fn external_ips(spec: &ServiceSpec) -> impl Iterator<Item = IpAddr> {
+    spec.external_ips.iter().flatten().filter_map(|it| it.parse().ok())
+}
+
 /// One family of a Service.
 struct Request<'a> {
     name: &'a Name,
+    spec: &'a ServiceSpec,
     ipv4: bool,
     requested: Option<IpAddr>,
     current: Option<IpAddr>,
     address: Option<IpAddr>,
 }
 
+/// The use of the pool. Services may share an address if their ports differ.
+struct Usage<'a> {
+    pool: &'a [IpNet],
+    /// The addresses of Fabric's other objects.
+    reserved: BTreeSet<IpAddr>,
+    /// The Service that has each protocol and port of an address.
+    ports: BTreeMap<IpAddr, BTreeMap<(&'a str, i32), &'a Name>>,
+}
+
+impl<'a> Usage<'a> {
+    /// Takes the Service's ports on an address, if all are free or its own.
+    fn claim(&mut self, address: IpAddr, name: &'a Name, spec: &'a ServiceSpec) -> bool {
+        if !self.pool.iter().any(|it| it.contains(&address)) || self.reserved.contains(&address) {
+            return false;
+        }
+        let wanted = spec
+            .ports
+            .iter()
+            .flatten()
+            .map(|it| (it.protocol.as_deref().unwrap_or("TCP"), it.port));
+        let used = self.ports.entry(address).or_default();
+        let is_free = wanted.clone().all(|port| used.get(&port).is_none_or(|it| *it == name));
+        if is_free {
+            used.extend(wanted.map(|port| (port, name)));
+        }
+        is_free
+    }
+}
+
 /// Updates the assignments, and outdates the Services that this changes. The status is the only lasting record, so a
-/// Service keeps its address before another gets the one that it requests, and those come before all others.
+/// Service keeps its address before others get those that they name. The remaining Services get unused addresses.
 pub fn assign(cluster: &mut Cluster) {
-    let (pool, mut taken, mut requests) = (cluster.domain.pool(), used_by_others(cluster), requests(cluster));
-    let mut take = |address: &IpAddr| pool.iter().any(|it| it.contains(address)) && taken.insert(*address);
+    let (pool, services) = (cluster.domain.pool(), external_services(cluster));
+    let mut requests = requests(cluster, &services);
+    let mut usage = Usage {
+        pool: &pool,
+        reserved: used_by_others(cluster),
+        ports: BTreeMap::new(),
+    };
     for it in &mut requests {
         let is_wanted = |current: &IpAddr| it.requested.is_none_or(|requested| requested == *current);
-        it.address = it.current.filter(is_wanted).filter(&mut take);
+        it.address = it
+            .current
+            .filter(|current| is_wanted(current) && usage.claim(*current, it.name, it.spec));
+    }
+    let mut served = BTreeMap::<Name, Vec<IpAddr>>::new();
+    for &(name, service) in &services {
+        let claimed = service
+            .spec
+            .iter()
+            .flat_map(|spec| external_ips(spec).map(move |it| (it, spec)));
+        let claimed = claimed.filter(|(address, spec)| usage.claim(*address, name, spec));
+        served.insert(name.clone(), claimed.map(|(address, _)| address).collect());
     }
     for it in requests.iter_mut().filter(|it| it.address.is_none()) {
-        it.address = it.requested.filter(&mut take);
+        it.address = it.requested.filter(|address| usage.claim(*address, it.name, it.spec));
     }
     for ipv4 in [true, false] {
         let prefixes = pool.iter().filter(|it| it.addr().is_ipv4() == ipv4);
@@ -72,24 +123,35 @@ pub fn assign(cluster: &mut Cluster) {
         let waiting = requests
             .iter_mut()
             .filter(|it| it.ipv4 == ipv4 && it.address.or(it.requested).is_none());
-        waiting.for_each(|it| it.address = candidates.find(&mut take));
+        for it in waiting {
+            it.address = candidates
+                .find(|address| !usage.ports.contains_key(address) && usage.claim(*address, it.name, it.spec));
+        }
     }
     let mut assigned = BTreeMap::<Name, Vec<IpAddr>>::new();
     for it in requests {
         assigned.entry(it.name.clone()).or_default().extend(it.address);
     }
-    let changed = assigned
-        .iter()
-        .filter(|(name, it)| cluster.assigned.get(name) != Some(it));
-    cluster
-        .outdated
-        .extend(changed.map(|(name, _)| Source::Service(name.clone())));
-    cluster.assigned = assigned;
+    for (old, new) in [(&mut cluster.assigned, assigned), (&mut cluster.external_ips, served)] {
+        let changed = new.iter().filter(|(name, it)| old.get(name) != Some(it));
+        cluster
+            .outdated
+            .extend(changed.map(|(name, _)| Source::Service(name.clone())));
+        *old = new;
+    }
 }
 
-fn requests(cluster: &Cluster) -> Vec<Request<'_>> {
+/// The Services that want addresses of the pool, oldest first, so that a new one displaces none.
+fn external_services(cluster: &Cluster) -> Vec<(&Name, &Service)> {
+    let is_external = |it: &Service| balanced(it).is_some() || it.spec.iter().flat_map(external_ips).next().is_some();
+    let mut services = Vec::from_iter(cluster.services.iter().filter(|(_, it)| is_external(it)));
+    services.sort_by_key(|(_, it)| &it.metadata.creation_timestamp);
+    services
+}
+
+fn requests<'a>(cluster: &Cluster, services: &[(&'a Name, &'a Service)]) -> Vec<Request<'a>> {
     let mut requests = Vec::new();
-    for (name, service) in &cluster.services {
+    for &(name, service) in services {
         let Some(spec) = balanced(service).filter(|_| !is_restricted(service)) else {
             continue;
         };
@@ -101,6 +163,7 @@ fn requests(cluster: &Cluster) -> Vec<Request<'_>> {
         let requested = spec.load_balancer_ip.as_ref().and_then(|it| it.parse::<IpAddr>().ok());
         requests.extend(cluster_ips(spec).iter().map(IpAddr::is_ipv4).map(|ipv4| Request {
             name,
+            spec,
             ipv4,
             requested: requested.filter(|it| it.is_ipv4() == ipv4),
             current: current.iter().copied().find(|it| it.is_ipv4() == ipv4),
@@ -120,10 +183,5 @@ fn used_by_others(cluster: &Cluster) -> BTreeSet<IpAddr> {
         .flatten();
     let floating = domain.all("FloatingIP").flat_map(|it| it.prefixes("address"));
     let balancers = domain.all(LOAD_BALANCER).flat_map(|it| it.prefixes("addresses"));
-    let specs = cluster.services.values().filter_map(|it| it.spec.as_ref());
-    let external = specs
-        .flat_map(|it| it.external_ips.iter().flatten())
-        .filter_map(|it| it.parse().ok());
-    let addresses = gateway.chain(floating).chain(balancers).map(|it| it.addr());
-    addresses.chain(external).collect()
+    gateway.chain(floating).chain(balancers).map(|it| it.addr()).collect()
 }

@@ -49,7 +49,6 @@ pub struct Rendered {
 pub struct Renderer<'a> {
     cluster: &'a Cluster,
     subnets: Vec<IpNet>,
-    pool: Vec<IpNet>,
     node_addresses: BTreeSet<IpAddr>,
 }
 
@@ -81,7 +80,6 @@ impl<'a> Renderer<'a> {
         Self {
             cluster,
             subnets: cluster.domain.subnets(),
-            pool: cluster.domain.pool(),
             node_addresses: cluster.nodes.values().flat_map(|it| &it.addresses).copied().collect(),
         }
     }

@@ -293,8 +293,20 @@ fn prefixes(cluster: &Cluster, block: &IPBlock, direction: Direction) -> Vec<Pee
     let host_ports = host_ports.filter(|it| it.is_ipv4() == cidr.addr().is_ipv4() && !contains(it));
     let host_ports = Vec::from_iter(host_ports.copied().map(IpNet::from));
     let host_ports = host_ports.chunks(CIDRS_MAX).map(|it| (it.to_vec(), Vec::new()));
-    let all = std::iter::once((vec![cidr], except)).chain(host_ports);
+    let all = divide(cidr, &except).into_iter().chain(host_ports);
     all.map(|(cidrs, except)| Peer::Prefixes { cidrs, except }).collect()
+}
+
+/// Halves a prefix until the exceptions of each part fit one rule.
+fn divide(cidr: IpNet, except: &[IpNet]) -> Vec<(Vec<IpNet>, Vec<IpNet>)> {
+    if except.iter().any(|it| it.contains(&cidr)) {
+        return Vec::new();
+    }
+    let inside = Vec::from_iter(except.iter().copied().filter(|it| cidr.contains(it)));
+    match cidr.subnets(cidr.prefix_len() + 1) {
+        Ok(halves) if inside.len() > CIDRS_MAX => halves.flat_map(|half| divide(half, &inside)).collect(),
+        _ => vec![(vec![cidr], inside)],
+    }
 }
 
 fn traffic(cluster: &Cluster, ports: &[NetworkPolicyPort]) -> Vec<Traffic> {

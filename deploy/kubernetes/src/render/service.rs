@@ -29,9 +29,10 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
     let addresses = addresses(renderer, name, spec, &mut rendered.problems);
     let slices = renderer.cluster.slices.get(name).into_iter().flat_map(BTreeMap::values);
     let slices = Vec::from_iter(slices.filter(|it| addresses.iter().any(|address| it.address_type == family(address))));
+    let same_host = is_same_host(spec);
     let mut groups = Vec::<(BTreeSet<IpAddr>, Vec<Value>)>::new();
     for port in spec.ports.iter().flatten().filter(|it| !is_sctp(it)) {
-        let (target, backends) = backends(renderer, &slices, port, &mut rendered.problems);
+        let (target, backends) = backends(renderer, &slices, port, same_host, &mut rendered.problems);
         let protocol = names::protocol(port.protocol.as_deref());
         let mut port_spec = json!({"protocol": protocol, "port": port.port, "targetPort": target});
         if let Some(node_port) = port.node_port {
@@ -44,10 +45,13 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
     }
     let is_sticky = spec.session_affinity.as_deref() == Some("ClientIP");
     for (position, (backends, ports)) in groups.into_iter().enumerate() {
-        let backends = match backends.is_empty() {
+        let mut backends = match backends.is_empty() {
             true => json!({"selector": Selector::default().having(NO_BACKEND_LABEL)}),
             false => json!({"addresses": backends}),
         };
+        if same_host {
+            backends["sameHost"] = true.into();
+        }
         let balancer = json!({
             "description": names::description("Service", &name.namespace, &name.name),
             "addresses": addresses,
@@ -69,16 +73,15 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
 }
 
 fn unsupported(service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = String> {
-    let is_local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let checks = [
         (spec.ports.iter().flatten().any(is_sctp), "SCTP ports are not served"),
         (
-            is_local(&spec.internal_traffic_policy),
-            "internalTrafficPolicy Local is treated as Cluster",
+            is_local(spec.internal_traffic_policy.as_deref()) && !is_same_host(spec),
+            "internalTrafficPolicy Local is treated as Cluster, because the Service has node ports for all backends",
         ),
         (
-            is_local(&spec.external_traffic_policy),
-            "externalTrafficPolicy Local is treated as Cluster: clients keep their addresses at an external address, but not at a node port",
+            is_local(spec.external_traffic_policy.as_deref()) && has_node_ports(spec),
+            "externalTrafficPolicy Local: clients keep their addresses at an external address, but not at a node port, and healthCheckNodePort is not served",
         ),
         (
             pool::balanced(service).is_some() && pool::is_restricted(service),
@@ -86,6 +89,20 @@ fn unsupported(service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = St
         ),
     ];
     checks.into_iter().filter(|it| it.0).map(|it| it.1.to_owned())
+}
+
+/// Node ports lead to the cluster address, so they must agree to local backends.
+fn is_same_host(spec: &ServiceSpec) -> bool {
+    is_local(spec.internal_traffic_policy.as_deref())
+        && (is_local(spec.external_traffic_policy.as_deref()) || !has_node_ports(spec))
+}
+
+fn is_local(policy: Option<&str>) -> bool {
+    policy == Some("Local")
+}
+
+fn has_node_ports(spec: &ServiceSpec) -> bool {
+    spec.ports.iter().flatten().any(|it| it.node_port.is_some())
 }
 
 /// The cluster addresses come first, because node ports lead to the first address of their family.
@@ -98,7 +115,7 @@ fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems:
         {
             problems.insert(match &spec.load_balancer_ip {
                 Some(wanted) if wanted.contains('.') == missing.is_ipv4() => {
-                    format!("loadBalancerIP {wanted} is not a free address of the gateway's pool")
+                    format!("loadBalancerIP {wanted} is not in the gateway's pool, or one of its ports is in use")
                 }
                 _ => format!(
                     "the pool of the domain's gateway has no free {} address",
@@ -108,10 +125,11 @@ fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems:
         }
         addresses.extend(assigned);
     }
-    for address in spec.external_ips.iter().flatten().filter_map(|it| it.parse().ok()) {
-        if !renderer.pool.iter().any(|it| it.contains(&address)) {
+    let served = renderer.cluster.external_ips.get(name);
+    for address in pool::external_ips(spec) {
+        if !served.is_some_and(|it| it.contains(&address)) {
             problems.insert(format!(
-                "the external IP {address} is not served, because it is not in the gateway's pool"
+                "the external IP {address} is not served: it is not in the gateway's pool, or one of its ports is in use"
             ));
         } else if !addresses.contains(&address) {
             addresses.push(address);
@@ -125,6 +143,7 @@ fn backends(
     renderer: &Renderer<'_>,
     slices: &[&EndpointSlice],
     port: &ServicePort,
+    same_host: bool,
     problems: &mut Problems,
 ) -> (i32, BTreeSet<IpAddr>) {
     let name = port.name.as_deref().unwrap_or_default();
@@ -143,7 +162,14 @@ fn backends(
         )
     });
     let endpoints: Vec<(i32, IpAddr, &Endpoint)> = endpoints.flatten().collect();
-    let ready_families = BTreeSet::from_iter(endpoints.iter().filter(|it| is_ready(it.2)).map(|it| family(&it.1)));
+    // The backends among which one client chooses.
+    let pool_of = |address: &IpAddr, it: &Endpoint| (address.is_ipv4(), it.node_name.clone().filter(|_| same_host));
+    let ready_pools = BTreeSet::from_iter(
+        endpoints
+            .iter()
+            .filter(|it| is_ready(it.2))
+            .map(|it| pool_of(&it.1, it.2)),
+    );
     let mut by_target = BTreeMap::<i32, BTreeSet<IpAddr>>::new();
     for (target, address, endpoint) in &endpoints {
         let backends = by_target.entry(*target).or_default();
@@ -151,7 +177,7 @@ fn backends(
             problems.insert(format!(
                 "backends that are neither nodes nor in the domain's subnets get no traffic: {address}"
             ));
-        } else if is_ready(endpoint) || is_draining(endpoint) && !ready_families.contains(family(address)) {
+        } else if is_ready(endpoint) || is_draining(endpoint) && !ready_pools.contains(&pool_of(address, endpoint)) {
             backends.insert(*address);
         }
     }

@@ -98,6 +98,20 @@ fn two_pods(server: &Value, client: &Value) -> Site {
 }
 
 #[test]
+fn an_ip_block_may_have_more_exceptions_than_a_rule() {
+    let mut site = two_pods(&json!({}), &json!({}));
+    let except = Vec::from_iter((0..200).step_by(2).map(|it| format!("198.51.100.{it}/32")));
+    let to = json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": except}}]);
+    site.set(&policy(json!({"podSelector": {}, "egress": [{"to": to}]})));
+    let model = site.model();
+    for number in 0..=255 {
+        let connects = model.connects("10.244.0.12", &format!("198.51.100.{number}"), "tcp/80");
+        assert_eq!(connects, number % 2 == 1 || number >= 200, "{number}");
+    }
+    assert!(model.connects("10.244.0.12", "198.18.0.1", "tcp/80"));
+}
+
+#[test]
 fn only_its_own_node_reaches_an_isolated_pod() {
     let mut site = two_pods(&json!({}), &json!({}));
     let deny = policy(yaml("{podSelector: {}, policyTypes: [Ingress, Egress]}"));

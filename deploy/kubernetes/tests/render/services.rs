@@ -109,6 +109,31 @@ fn terminating_backends_serve_only_while_none_is_ready() {
 }
 
 #[test]
+fn a_local_service_leads_to_the_clients_own_node() {
+    const REMOTE: &str = "10.244.0.20";
+    let mut site = site();
+    site.start(&pod("x", "remote", "fab2", &json!({}), &json!([])), &json!([REMOTE]));
+    site.set(&service("web", 1, "{type: LoadBalancer, internalTrafficPolicy: Local}"));
+    let terminating = "{ready: false, serving: true, terminating: true}";
+    for (conditions, expected) in [
+        ("{}", "10.244.0.11:80"),
+        (terminating, "10.244.0.11:80"),
+        ("{ready: false}", ""),
+    ] {
+        let endpoints = format!(
+            "[{{addresses: [10.244.0.11], nodeName: fab1, conditions: {conditions}}}, {{addresses: [{REMOTE}], nodeName: fab2}}]"
+        );
+        site.set(&slice("a", "[{name: http, port: 80}]", &endpoints));
+        let model = site.model();
+        assert_eq!(model.servers(CLIENT, "10.96.0.1", "tcp/80"), expected, "{conditions}");
+        assert_eq!(model.servers("10.244.9.2", "10.96.0.1", "tcp/80"), "10.244.0.20:80");
+        let external = model.servers(OUTSIDE, "203.0.113.17", "tcp/80");
+        assert_eq!(external, format!("{expected} 10.244.0.20:80").trim());
+    }
+    assert_eq!(site.problems(), "");
+}
+
+#[test]
 fn each_port_and_family_has_its_own_backends() {
     let mut site = site();
     let ports = "[{name: http, port: 80, nodePort: 30080}, {name: dns, port: 53, protocol: UDP}]";
@@ -170,13 +195,55 @@ fn external_addresses_are_kept_and_reused() {
     site.set(&service("web", 1, "{type: LoadBalancer, loadBalancerIP: 203.0.113.18}"));
     assert_eq!(
         site.problems(),
-        "loadBalancerIP 203.0.113.18 is not a free address of the gateway's pool"
+        "loadBalancerIP 203.0.113.18 is not in the gateway's pool, or one of its ports is in use"
     );
     site.set(&service("web", 1, "{type: LoadBalancer, loadBalancerIP: 203.0.113.19}"));
     assert_eq!(
         site.model().servers(OUTSIDE, "203.0.113.19", "tcp/80"),
         "10.244.0.11:8080"
     );
+}
+
+#[test]
+fn services_share_an_address_and_the_older_keeps_a_port() {
+    let mut site = site();
+    site.set(&slice(
+        "a",
+        "[{name: http, port: 8080}]",
+        "[{addresses: [10.244.0.11]}]",
+    ));
+    let (requested, external) = (
+        "type: LoadBalancer, loadBalancerIP: 203.0.113.17",
+        "externalIPs: [203.0.113.17]",
+    );
+    for own in [
+        "type: LoadBalancer",
+        requested,
+        external,
+        &format!("{requested}, {external}"),
+    ] {
+        site.update(&service("a", 2, "{}"), true);
+        let mut web = service("web", 1, &format!("{{{own}}}"));
+        web["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z".into();
+        site.set(&web);
+        assert_eq!(site.problems(), "", "{own}");
+        for other in [requested, external] {
+            for (port, clashes) in [
+                ("{port: 81}", false),
+                ("{port: 80, protocol: UDP}", false),
+                ("{port: 80}", true),
+            ] {
+                let mut newer = service("a", 2, &format!("{{{other}, ports: [{port}]}}"));
+                newer["metadata"]["creationTimestamp"] = "2021-01-01T00:00:00Z".into();
+                site.update(&newer, true);
+                site.settle();
+                site.set(&newer);
+                assert_eq!(site.problems().contains("in use"), clashes, "{own}; {other}; {port}");
+                let servers = site.model().servers(OUTSIDE, "203.0.113.17", "tcp/80");
+                assert_eq!(servers, "10.244.0.11:8080", "{own}; {other}; {port}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -187,9 +254,13 @@ fn unsupported_settings_are_reported_and_the_rest_is_served() {
             "",
             "SCTP",
         ),
-        ("{internalTrafficPolicy: Local}", "", "internalTrafficPolicy"),
         (
-            "{type: NodePort, externalTrafficPolicy: Local}",
+            "{internalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
+            "",
+            "internalTrafficPolicy",
+        ),
+        (
+            "{externalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
             "",
             "externalTrafficPolicy",
         ),
