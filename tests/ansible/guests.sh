@@ -106,6 +106,21 @@ while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
     on 1 'systemd-analyze security --threshold 40 fabric-node' | tail -n 1
 }
 
+# A web server stands in for Kubernetes. The controller asks it for the lease only after the daemon has answered.
+kubernetes_controller() {
+    local before
+    expect 1 'systemd-run --unit apiserver -p Type=exec python3 -u -m http.server -b 127.0.0.1 -d /srv 6443'
+    expect 1 "echo '{current-context: a, contexts: [{name: a, context: {cluster: a}}],
+        clusters: [{name: a, cluster: {server: \"http://127.0.0.1:6443\"}}]}' >/etc/fabric/kube-controller.conf"
+    expect 1 'printf "%s\n" FABRIC_KUBE_DOMAIN=blue FABRIC_KUBE_NETWORK=lan >/etc/fabric/fabric-kube.env'
+    expect 1 'systemctl enable --now fabric-kube'
+    eventually 1 'journalctl -u apiserver | grep leases/fabric-kube'
+    before=$(on 1 'systemctl show -P InvocationID fabric-kube')
+    expect 1 'systemctl restart fabric-node'
+    eventually 1 "systemctl is-active fabric-kube && systemctl show -P InvocationID fabric-kube | grep -v $before"
+    expect 1 'systemctl disable --now fabric-kube && systemctl stop apiserver && rm /etc/fabric/fabric-kube.env'
+}
+
 # The workloads' domain stays encrypted for the later scenarios.
 encryption() {
     eventually 1 "fabricctl get domain red -o yaml | sed 's/^spec:/&\n  encryption: required/' | fabricctl apply --wait -f -"
@@ -153,7 +168,8 @@ remove_and_purge() {
 }
 
 isolate
-for scenario in boot package_to_ping sandbox encryption reboot_restores_forwarding upgrade configuration_error remove_and_purge; do
+for scenario in boot package_to_ping sandbox kubernetes_controller encryption reboot_restores_forwarding upgrade configuration_error \
+    remove_and_purge; do
     say "$scenario"
     "$scenario"
 done
