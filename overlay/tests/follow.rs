@@ -343,9 +343,10 @@ proptest! {
         let (host, mut world, key) = (lab::node("gamma"), World::new(), Key::new("LoadBalancer", "lb"));
         steps.iter().for_each(|step| drop(world.step(step)));
         let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
-        let mut previous = 1;
+        let mut previous = (1, false);
         for (app, last) in edits {
-            let backends = format!("{{app: a{app}}}}}, addresses: [10.0.0.{last}, 10.0.1.{last}]");
+            let same_host = last == 4;
+            let backends = format!("{{app: a{app}}}}}, addresses: [10.0.0.{last}, 10.0.1.{last}], sameHost: {same_host}");
             let edited = lab::Input::read(&BASE_DOMAIN.replace("{app: a1}}, addresses: [10.0.0.4]", &backends));
             world.intents.retain(|it| it.key != key);
             world.intents.extend(edited.intents().into_iter().filter(|it| it.key == key));
@@ -353,11 +354,11 @@ proptest! {
             match part.and_then(|part| followed.recompile(part)) {
                 Some(change) => apply(&mut installed, change),
                 None => {
-                    prop_assert_ne!(app, previous, "only another selector needs a full compile");
+                    prop_assert_ne!((app, same_host), previous, "other addresses need no full compile");
                     (followed, installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
                 }
             }
-            previous = app;
+            previous = (app, same_host);
             prop_assert_eq!(&installed, &overlay::compile(&world.view(), host));
         }
     }

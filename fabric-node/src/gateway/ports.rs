@@ -197,11 +197,7 @@ impl<'a> DomainPorts<'a> {
     /// The other hosts that the routers may choose for the domain's gateways with BGP.
     fn ready_bgp_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
         let content = self.local.context.reconcile.directory.read();
-        let gateways = content
-            .domains
-            .get(domain)
-            .into_iter()
-            .flat_map(|it| it.edge.gateways.values());
+        let gateways = content.gateways(domain);
         let nodes = gateways
             .filter(|it| it.spec.bgp.is_some())
             .flat_map(|it| it.nodes.iter().flatten());
@@ -223,11 +219,7 @@ impl<'a> DomainPorts<'a> {
     /// The other hosts that are the active nodes of the domain's gateways without BGP.
     fn active_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
         let content = self.local.context.reconcile.directory.read();
-        let gateways = content
-            .domains
-            .get(domain)
-            .into_iter()
-            .flat_map(|it| it.edge.gateways.values());
+        let gateways = content.gateways(domain);
         let active = gateways.filter(|it| it.spec.bgp.is_none()).filter_map(|gateway| {
             let position = content
                 .uplinks

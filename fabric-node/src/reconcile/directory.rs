@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use datapath::{BgpStatus, PortId, UplinkStatus};
 use overlay::fact::Binding;
-use overlay::forwarding::edge::Edge;
+use overlay::forwarding::edge::{Edge, Gateway};
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
 use overlay::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use overlay::object::domain::Encryption;
@@ -35,6 +35,15 @@ pub(crate) struct Content {
     pub(crate) ids: BTreeMap<DomainName, LocalIds>,
     /// SNAT ports by endpoint number.
     pub(crate) ports: BTreeMap<u32, EndpointPorts>,
+}
+
+impl Content {
+    pub(crate) fn gateways(&self, domain: &DomainName) -> impl Iterator<Item = &Gateway> {
+        self.domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|it| it.edge.gateways.values())
+    }
 }
 
 /// A programmed port.

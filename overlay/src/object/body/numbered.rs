@@ -121,6 +121,26 @@ mod tests {
     }
 
     #[test]
+    fn a_nested_field_of_a_load_balancer_raises_the_version() {
+        for (port, backends, field) in [
+            (
+                json!({"port": 80, "nodePort": 30080}),
+                json!({"selector": {}}),
+                "ports.nodePort",
+            ),
+            (
+                json!({"port": 80}),
+                json!({"selector": {}, "sameHost": true}),
+                "backends.sameHost",
+            ),
+        ] {
+            let spec = json!({"addresses": ["10.0.0.9"], "ports": [port], "backends": backends});
+            let spec = Spec::from_value(Kind::LoadBalancer, spec).unwrap();
+            assert_eq!(spec.required_version(), (7, Some(field)));
+        }
+    }
+
+    #[test]
     fn every_example_round_trips() {
         let examples = include_str!("../../../../deploy/examples/fields.yaml").replace("#description", "description");
         for document in crate::manifest::parse("fields.yaml", &examples).unwrap() {
