@@ -9,7 +9,7 @@ use membership::service::Liveness;
 use overlay::forwarding::Location;
 use overlay::forwarding::edge::NodeState;
 use overlay::view::edge::SINCE;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::api::types::error::ApiError;
 use crate::api::types::nodes::NodeDrained;
@@ -20,12 +20,14 @@ use crate::rpc::Client;
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// The shorter wait for probe replies after a gateway is added, so that it starts working quickly.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a starting node waits for its encrypted tunnels. WireGuard repeats a lost handshake every 5 s.
+const TUNNEL_WAIT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     let reconcile = &local.context.reconcile;
     let (mut applied, mut wanted, mut programmed) = (reconcile.applied(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
-    let mut bgp = WantedBgp::default();
+    let (mut bgp, started) = (WantedBgp::default(), Instant::now());
     let count = |wanted: &BTreeMap<_, _>, bgp: &WantedBgp| wanted.len() + bgp.nodes.len() + bgp.prefixes.len();
     applied.mark_changed();
     loop {
@@ -45,7 +47,8 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
             (wanted, bgp) = uplinks(local, |host| trusted && dead.contains(host));
             bgp.is_complete = is_complete;
         }
-        let drained = is_drained(&local.membership);
+        let is_starting = started.elapsed() < TUNNEL_WAIT && lacks_tunnel(local, &dead);
+        let drained = is_starting || is_drained(&local.membership);
         let statuses = monitor.round(&wanted, drained).await;
         let bgp_changed = bgp_round(local, &mut monitor, &bgp, drained).await;
         match statuses {
@@ -82,6 +85,15 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
             return;
         }
     }
+}
+
+/// Whether an encrypted tunnel to a live host has had no handshake. As the active node, this host would lose that
+/// host's inbound packets.
+fn lacks_tunnel(local: &LocalEndpoints, dead: &BTreeSet<NodeId>) -> bool {
+    let tunnels = local.context.reconcile.encryption().unwrap_or_default().tunnels;
+    tunnels
+        .iter()
+        .any(|(host, it)| it.handshake.is_none() && !dead.contains(host))
 }
 
 /// Returns whether a node's state has changed.

@@ -22,6 +22,7 @@ use serde_json::Value;
 
 use self::streams::{NAMES, Streams, marker};
 use self::underlay::{Wiretap, has};
+use super::site::Site;
 use super::world::{HOSTS, World};
 
 type Event = fn(&Streams<'_>) -> Result<()>;
@@ -30,6 +31,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("running_domain_converts_without_loss", converts),
         step("payload_never_crosses_the_underlay_in_clear", never_in_clear),
+        step("rebooted_gateway_node_waits_for_its_tunnels", gateway_reboot),
     ]
 }
 
@@ -125,6 +127,36 @@ fn never_in_clear(world: &World) -> Result<()> {
     streams.flow()?;
     wiretap.lacks("plaintext")?;
     keys_stay_private(&streams)
+}
+
+/// fab1 is the preferred node, and its first handshakes with fab3, the guest's host, are lost.
+fn gateway_reboot(world: &World) -> Result<()> {
+    let (lab, site) = (&world.lab, Site::start(world, "reboot", "vxlan", &["fab3"])?);
+    let domain = site.tenant.domain;
+    let manifest = format!("{{kind: Domain, name: {domain}, spec: {{defaultPolicy: allow, encryption: required}}}}");
+    ensure!(lab.apply("fab1", &manifest)?.status.success());
+    let nft = |command: &str| output(&lab.netns("fab3"), &format!("nft {command}"));
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    site.float(&site.vms[0])?;
+    let inbound = site.inbound(&site.vms[0], site.floating());
+    inbound.connects()?;
+    lab.sh(&["off", "fab1"])?;
+    site.active("fab2", true)?;
+    nft(
+        "add table inet lossy { chain input { type filter hook input priority 0 ; \
+         ip saddr 192.0.2.1 udp dport 7792-7793 drop ; } ; }",
+    )?;
+    lab.sh(&["start", "fab1"])?;
+    world.plug("fab1")?;
+    let first = eventually("fab1 returns", || {
+        let state = site.status("fab2", "gateway out")?["nodes"][0]["state"].take();
+        ensure!(state == "drained" || state == "ready", "{state}");
+        Ok(state)
+    })?;
+    nft("delete table inet lossy")?;
+    ensure!(first == "drained", "fab1 is {first} without its tunnel");
+    site.active("fab1", true)?;
+    inbound.connects()
 }
 
 /// A rotation waits for a dead daemon, which then returns as another build.
