@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod backup;
+mod blocking;
 mod changes;
 mod cluster;
 pub mod cni;

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::blocking::blocking;
 use crate::endpoint::local::LocalEndpoints;
 
 /// How long exchanges in progress have to finish after their backend or floating IP has changed.
@@ -16,8 +17,6 @@ const TICK: Duration = Duration::from_millis(500);
 const REST: Duration = Duration::from_secs(2);
 /// The pause after a full sweep is at least this many times its duration, which limits CPU use.
 const SHARE: u32 = 20;
-/// A sweep skips translations created in the current second, so the sweeps after a change must span a whole second.
-const SWEEPS_PER_CHANGE: u8 = 3;
 
 pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured: watch::Sender<PortUse>) {
     let (changes, changed) = watch::channel(None);
@@ -28,11 +27,11 @@ pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured
     }
 }
 
-/// Publishes the time at which a gateway or load balancer last changed.
+/// Publishes the time at which a change of a gateway or load balancer last called for a sweep.
 async fn record_changes(tables: &NatTables, changes: watch::Sender<Option<Instant>>) {
     loop {
         sleep(TICK).await;
-        if tables.tick() {
+        if blocking(|| tables.tick()) {
             changes.send_replace(Some(Instant::now()));
         }
     }
@@ -44,23 +43,18 @@ async fn sweep_after_changes(
     tables: &Arc<NatTables>,
     mut changed: watch::Receiver<Option<Instant>>,
 ) {
-    let mut owed = 0;
-    loop {
-        if owed == 0 || changed.has_changed().unwrap_or(true) {
-            let Ok(()) = changed.changed().await else { return };
-            owed = SWEEPS_PER_CHANGE;
+    while changed.changed().await.is_ok() {
+        while !is_applied(local) {
+            sleep(TICK).await;
         }
         let (tables, started) = (tables.clone(), Instant::now());
-        if is_applied(local) {
-            match spawn_blocking(move || tables.rebalance()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "cannot end outdated translations"),
-                Err(_) => return,
-            }
-            owed -= 1;
+        match spawn_blocking(move || tables.rebalance()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "cannot end outdated translations"),
+            Err(_) => return,
         }
-        // Pause for at least as long as the sweep took, so that repeated sweeps use at most half of a CPU core.
-        sleep(TICK.max(started.elapsed())).await;
+        // Pause for as long as the sweep took, so that repeated sweeps use at most half of a CPU core.
+        sleep(started.elapsed()).await;
     }
 }
 

@@ -15,14 +15,3 @@ pub(crate) mod store;
 pub(crate) mod version;
 pub(crate) mod watch;
 mod writer;
-
-use tokio::runtime::{Handle, RuntimeFlavor};
-
-/// Lets the runtime move its other tasks to another thread.
-fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
-}

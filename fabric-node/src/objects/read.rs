@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::store::ObjectStore;
-use super::{blocking, version};
+use super::version;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
+use crate::blocking::blocking;
 use crate::changes::endpoint_of;
 use crate::display::{domain_not_found, object_not_found, peer_state, rfc3339};
 use crate::endpoint::binding;

@@ -15,11 +15,12 @@ use overlay::view::View;
 use super::history::{self, Change, Changes, display_name, scope};
 use super::store::ObjectStore;
 use super::writer::{ObjectWriter, Reach};
-use super::{blocking, privilege, version};
+use super::{privilege, version};
 use crate::api::backend::Author;
 use crate::api::types::changes::{RolledBack, RolledBackObject, Written};
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::moment::Moment;
+use crate::blocking::blocking;
 use crate::display::{node_names, rfc3339, title};
 use crate::etcd_store::WriteFailure;
 

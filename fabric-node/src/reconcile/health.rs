@@ -9,8 +9,9 @@ use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 use overlay::object::domain::Encryption;
 
+use super::Reconciler;
+use super::domain::is_waiting;
 use super::incremental::Update;
-use super::{Reconciler, is_waiting};
 
 /// The hosts that this one cannot reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! A translation is *outdated* if its backend or external address is gone.
 
+mod schedule;
 mod sweep;
 mod targets;
 mod tickle;
@@ -18,7 +19,9 @@ use datapath_common::nat::{
 use datapath_common::{Address, Connection, ConnectionKey};
 use tokio::time::Instant;
 
+use self::schedule::Schedule;
 use self::sweep::Sweep;
+use self::targets::Targets;
 use self::tickle::Tickler;
 use super::conntrack_gc::seconds;
 use crate::bpf::resizable::ResizableMaps;
@@ -67,6 +70,7 @@ pub struct NatTables {
     edges: SharedEdges,
     /// The gateway and load balancer configuration at the last two ticks, oldest first.
     history: Mutex<[Edges; 2]>,
+    schedule: Mutex<Schedule>,
 }
 
 impl SharedEdges {
@@ -114,6 +118,7 @@ impl NatTables {
             tickler: Tickler::open(ebpf, sender)?,
             edges,
             history: Mutex::default(),
+            schedule: Mutex::default(),
         })
     }
 
@@ -158,13 +163,12 @@ impl NatTables {
     }
 
     /// Takes a snapshot of the gateway and load balancer configuration. A change ends connections only after a full
-    /// tick, so that exchanges in progress can finish. Returns whether a change has just become one tick old.
+    /// tick, so that exchanges in progress can finish. Returns whether [`Self::rebalance`] is due.
     pub fn tick(&self) -> bool {
-        let mut history = lock(&self.history);
-        let [older, newer] = &mut *history;
-        let changed = !older.values().map(Arc::as_ptr).eq(newer.values().map(Arc::as_ptr));
-        *older = std::mem::replace(newer, self.edges.current());
-        changed
+        let [older, newer] = lock(&self.history).clone();
+        let has_changed = affects_translations(&older, &newer);
+        *lock(&self.history) = [newer, self.edges.current()];
+        lock(&self.schedule).tick(has_changed, seconds())
     }
 
     /// Removes the translations of expired connections. With `rebalance`, also removes those of migrated endpoints, and
@@ -183,6 +187,13 @@ impl NatTables {
         let older = lock(&self.history)[0].clone();
         [older, self.edges.current()]
     }
+}
+
+/// Whether a change may have outdated a translation. Most do not: a domain gets a new `LocalEdge` for a port block too.
+fn affects_translations(older: &Edges, newer: &Edges) -> bool {
+    let differs =
+        |(old, new): (&Arc<LocalEdge>, &Arc<LocalEdge>)| !Arc::ptr_eq(old, new) && Targets::of(old) != Targets::of(new);
+    !older.keys().eq(newer.keys()) || older.values().zip(newer.values()).any(differs)
 }
 
 /// The conntrack key of a translation.

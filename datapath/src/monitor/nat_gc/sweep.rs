@@ -1,6 +1,6 @@
 //! One pass over the translation maps.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
@@ -13,8 +13,9 @@ use datapath_common::nat::{
     TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT, Translation,
 };
 
+use super::schedule::Leftovers;
 use super::targets::Targets;
-use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, workload_of, zone_of};
+use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, lock, workload_of, zone_of};
 use crate::bpf::service::PortId;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
@@ -25,7 +26,7 @@ use crate::table::tables::ip;
 const BATCH: usize = 4096;
 /// The period in which an idle TCP peer is sent tickle ACKs (see `tickle`), in seconds after its connection was marked
 /// for reset. The initial delay spares active peers, which get a RST in reply to their next packet.
-const TICKLE_TIME: Range<u32> = 5..60;
+pub(super) const TICKLE_TIME: Range<u32> = 5..60;
 /// `StationChoice::failures` has two uses. Below this value, it counts failed searches for the connection's backend.
 /// From this value on, it counts the tickle ACKs sent to the outside client.
 const FIRST_TICKLE: u32 = SEARCH_FAILURES + 1;
@@ -41,10 +42,11 @@ pub(super) struct Sweep<'a> {
     edges: Option<[Edges; 2]>,
     /// Whether it also removes expired translations and measures the use of ports.
     full: bool,
-    targets: HashMap<u32, Rc<[Targets; 2]>>,
+    targets: BTreeMap<u32, Rc<[Targets; 2]>>,
     ports: Option<BTreeMap<u32, PortId>>,
     started: u32,
     used: PortUse,
+    leftovers: Leftovers,
 }
 
 impl<'a> Sweep<'a> {
@@ -53,10 +55,11 @@ impl<'a> Sweep<'a> {
             tables,
             edges,
             full,
-            targets: HashMap::new(),
+            targets: BTreeMap::new(),
             ports: None,
             started: seconds(),
             used: PortUse::new(),
+            leftovers: Leftovers::default(),
         }
     }
 
@@ -73,6 +76,7 @@ impl<'a> Sweep<'a> {
         for map in [&tables.translations, &tables.half_open, &tables.crowded] {
             each(map, |key, entry| self.visit(map, key, entry))?;
         }
+        lock(&tables.schedule).record(self.leftovers, seconds());
         Ok(self.used)
     }
 
@@ -102,12 +106,13 @@ impl<'a> Sweep<'a> {
             let left = !arriving && older.remote.contains(&workload) && newer.remote.contains(&workload);
             return if left { remove(map, key, entry) } else { Ok(()) };
         }
+        let is_dead = entry.flags & TRANSLATION_DEAD != 0;
+        let mut ended =
+            targets.filter(|targets| forward && (is_dead || !targets.iter().any(|it| it.support(&key, &entry))));
         // Keep translations created during this scan: they may use a backend or address that the snapshot lacks.
-        let ended = targets.filter(|targets| {
-            forward
-                && (entry.flags & TRANSLATION_DEAD != 0
-                    || elapsed(entry.created, self.started) > 0 && !targets.iter().any(|it| it.support(&key, &entry)))
-        });
+        if !is_dead && elapsed(entry.created, self.started) == 0 {
+            self.leftovers.outdated |= ended.take().is_some();
+        }
         let snat = forward && entry.flags & TRANSLATION_SNAT != 0;
         if ended.is_none() && !(self.full && (permanent || snat)) {
             return Ok(());
@@ -123,6 +128,7 @@ impl<'a> Sweep<'a> {
                 .or_default()
                 .insert(external);
         }
+        self.leftovers.outdated |= ended.is_some() && !is_dead && state != State::Reset;
         match ended {
             Some(_) if key.ip_protocol() != TCP => self.retire(map, key, entry),
             // The last FIN may be unacknowledged. Its sender retransmits it, and so needs no tickle ACK.
@@ -161,13 +167,14 @@ impl<'a> Sweep<'a> {
         entry: Translation,
     ) -> Result<(), Error> {
         if mark_dead(map, key, entry)? {
+            self.leftovers.tickles = true;
             const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
             if entry.flags & FROM_OUTSIDE == FROM_OUTSIDE {
                 self.reset_client(key)?;
             }
             return Ok(());
         }
-        if entry.flags & TRANSLATION_DEAD == 0 || !TICKLE_TIME.contains(&elapsed(entry.created, self.started)) {
+        if entry.flags & TRANSLATION_DEAD == 0 || !self.is_tickle_due(elapsed(entry.created, self.started)) {
             return Ok(());
         }
         let sent = if entry.flags & TRANSLATION_INBOUND != 0 {
@@ -188,8 +195,15 @@ impl<'a> Sweep<'a> {
         Ok(())
     }
 
+    /// Whether to tickle a peer whose connection was marked `waited` seconds ago. If it is too early, asks for a sweep.
+    fn is_tickle_due(&mut self, waited: u32) -> bool {
+        self.leftovers.tickles |= waited < TICKLE_TIME.start;
+        TICKLE_TIME.contains(&waited)
+    }
+
     /// Makes this gateway node answer an outside client's next segment with a RST.
-    fn reset_client(&self, tuple: ConnectionKey) -> Result<(), Error> {
+    fn reset_client(&mut self, tuple: ConnectionKey) -> Result<(), Error> {
+        self.leftovers.tickles = true;
         let choice = StationChoice {
             seen: milliseconds(),
             failures: FIRST_TICKLE,
@@ -204,12 +218,16 @@ impl<'a> Sweep<'a> {
         };
         let waited = milliseconds().wrapping_sub(choice.seen) / 1000;
         let uplink = || targets[1].uplink(tuple.destination);
-        let tickle = || uplink().map_or(Ok(()), |it| self.tables.tickler.client(it, &tuple));
+        let tickler = &self.tables.tickler;
+        let tickle = || uplink().map_or(Ok(()), |it| tickler.client(it, &tuple));
         match choice.failures {
             0 if targets.iter().all(|it| it.lack_backend(&tuple, &choice.station)) => self.reset_client(tuple),
             // The client is waiting, and may not retransmit for a long time.
-            1..=SEARCH_FAILURES if waited < TICKLE_TIME.start => tickle(),
-            FIRST_TICKLE..LAST_TICKLE if TICKLE_TIME.contains(&waited) => {
+            1..=SEARCH_FAILURES if waited < TICKLE_TIME.start => {
+                self.leftovers.outdated = true;
+                tickle()
+            }
+            FIRST_TICKLE..LAST_TICKLE if self.is_tickle_due(waited) => {
                 put(
                     &self.tables.station_choices,
                     tuple,

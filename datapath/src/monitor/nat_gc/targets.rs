@@ -16,7 +16,7 @@ use crate::table::registry::Tables;
 use crate::table::tables::{address, ip};
 
 /// An attached endpoint whose host is not considered down.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Workload {
     /// The endpoint's local ID, if it is on this host.
     pub(super) endpoint: Option<u32>,
@@ -28,8 +28,9 @@ pub(super) struct Workload {
 /// A conntrack zone, and an address in it.
 pub(super) type ZonedAddress = (u32, Address);
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
+    /// Only the services, external addresses and gateways.
     tables: Tables,
     pools: Pools,
     masquerades: bool,
@@ -45,7 +46,12 @@ impl Targets {
     pub(super) fn of(local: &LocalEdge) -> Self {
         let (tables, pools) = local.lower();
         let mut targets = Self {
-            tables,
+            tables: Tables {
+                services: tables.services,
+                externals: tables.externals,
+                gateways: tables.gateways,
+                ..Tables::default()
+            },
             pools,
             masquerades: local.masquerades(),
             idle: local.segments.is_empty() && !local.edge.is_empty(),

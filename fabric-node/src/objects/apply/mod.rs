@@ -21,7 +21,6 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use self::plan::{Plan, Pruned};
-use super::blocking;
 use super::store::ObjectStore;
 use super::writer::ObjectWriter;
 use super::{privilege, replicas, version};
@@ -30,6 +29,7 @@ use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
+use crate::blocking::blocking;
 use crate::display::title;
 use crate::etcd_store::Resource;
 use crate::rpc;
