@@ -75,8 +75,9 @@ pub(super) async fn prepare(
 /// Completes a live migration: moves the endpoint to this host once the VM has sent a frame on its standby port.
 pub(crate) async fn activate(local: Arc<LocalEndpoints>, workload: Arc<Workload>) {
     let Workload { domain, name, port, .. } = &*workload;
+    let started = Instant::now();
     match attach::bind(&local, domain, name, port.binding.clone(), Cause::Cutover).await {
-        Ok(_) => tracing::info!(%domain, endpoint = %name, "migrated here"),
+        Ok(_) => tracing::info!(%domain, endpoint = %name, took = ?started.elapsed(), "migrated here"),
         Err(error) => {
             tracing::warn!(%domain, endpoint = %name, error = error.message, "cannot complete the migration");
             // Wait a second, so that the VM's next frames do not retry the failed move at once.

@@ -1,5 +1,6 @@
 //! Splits the state of a migrating endpoint into pages, and reads the maps only once for all of them.
 
+use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use ipnet::IpNet;
@@ -9,6 +10,9 @@ use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::TrackedTranslation;
 
 use super::wire::{CONNECTIONS_PAGE, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
+
+/// The number of concurrent transfers, as when a host is evacuated, that need only one export each.
+const TRANSFERS_MAX: usize = 16;
 
 /// The exports that other nodes are fetching.
 #[derive(Debug, Default)]
@@ -27,14 +31,14 @@ pub(super) struct PageRequest<T> {
     pub(super) after: Option<T>,
 }
 
-/// Keeps the unsent entries of the latest export, with the request that will ask for them. Any other request causes a
-/// new export, so concurrent transfers are correct but slower.
+/// Keeps the unsent entries of the latest exports, each with the request that will ask for them. Any other request
+/// causes a new export.
 #[derive(Debug)]
-pub(super) struct Pager<T, const SIZE: usize>(Mutex<Option<(PageRequest<T>, Vec<T>)>>);
+pub(super) struct Pager<T, const SIZE: usize>(Mutex<VecDeque<(PageRequest<T>, Vec<T>)>>);
 
 impl<T, const SIZE: usize> Default for Pager<T, SIZE> {
     fn default() -> Self {
-        Self(Mutex::new(None))
+        Self(Mutex::default())
     }
 }
 
@@ -47,7 +51,11 @@ impl<T: Copy + PartialEq, const SIZE: usize> Pager<T, SIZE> {
         export: impl FnOnce(Label, Vec<IpNet>) -> Export,
     ) -> Result<Vec<T>, E> {
         let unsent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = unsent().take_if(|(next, _)| *next == request);
+        let kept = {
+            let mut unsent = unsent();
+            let position = unsent.iter().position(|(next, _)| *next == request);
+            position.and_then(|position| unsent.remove(position))
+        };
         let mut entries = match kept {
             Some((_, entries)) => entries,
             None => export(request.domain.clone(), request.prefixes.clone()).await?,
@@ -57,7 +65,9 @@ impl<T: Copy + PartialEq, const SIZE: usize> Pager<T, SIZE> {
             entries.sort_unstable_by_key(key);
             let rest = entries.split_off(SIZE);
             let after = entries.last().copied();
-            *unsent() = Some((PageRequest { after, ..request }, rest));
+            let mut unsent = unsent();
+            unsent.push_front((PageRequest { after, ..request }, rest));
+            unsent.truncate(TRANSFERS_MAX);
         }
         Ok(entries)
     }
@@ -93,12 +103,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn concurrent_transfers_get_their_own_entries() {
+    async fn concurrent_transfers_export_once_each() {
         let (pager, exports, mut red, mut blue) = Default::default();
         for _ in 0..3 {
             next_page(&pager, "red", &mut red, &exports).await;
             next_page(&pager, "blue", &mut blue, &exports).await;
         }
         assert_eq!((red, blue), (vec![1, 2, 3, 4, 5, 60], vec![1, 2, 3, 4, 5, 70]));
+        assert_eq!(exports.get(), 2);
     }
 }
