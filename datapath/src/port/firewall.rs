@@ -112,11 +112,14 @@ fn zone(key: &NodePort, target: &SocketAddr) -> Option<String> {
 
 /// Uses the host's own address if possible, so that policies can tell the clients of node ports from the host's
 /// processes.
+///
+/// The client's port is kept where possible. When a client reuses a port, conntrack forgets the old connection although
+/// the backend is still in TIME-WAIT. With random ports, another client may get that port, and its SYN is rejected.
 fn source_translation(options: &HostOptions, ipv4: bool) -> String {
     match options.addresses.iter().find(|it| it.is_ipv4() == ipv4) {
-        Some(IpAddr::V4(address)) => format!("snat ip to {address} fully-random"),
-        Some(IpAddr::V6(address)) => format!("snat ip6 to {address} fully-random"),
-        None => "masquerade fully-random".to_owned(),
+        Some(IpAddr::V4(address)) => format!("snat ip to {address}"),
+        Some(IpAddr::V6(address)) => format!("snat ip6 to {address}"),
+        None => "masquerade".to_owned(),
     }
 }
 

@@ -68,18 +68,20 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Returns the client's address as the server sees it.
-    fn connect(&self, client: &str, to: SocketAddr, server: &str) -> Result<IpAddr> {
+    /// Returns the client's own port, and its address and port as the server sees them.
+    fn connect(&self, client: &str, to: SocketAddr, server: &str) -> Result<(u16, SocketAddr)> {
         let listener = inside(&self.netns(server), || Ok(TcpListener::bind(("::", PORT))?))?;
-        let _stream = inside(&self.netns(client), || Ok(TcpStream::connect_timeout(&to, TIMEOUT)?))?;
+        let stream = inside(&self.netns(client), || Ok(TcpStream::connect_timeout(&to, TIMEOUT)?))?;
         listener.set_nonblocking(true)?;
-        eventually("the server accepts", || Ok(listener.accept()?.1.ip().to_canonical()))
+        let seen = eventually("the server accepts", || Ok(listener.accept()?.1))?;
+        Ok((stream.local_addr()?.port(), seen))
     }
 
     fn connects(&self, client: &str, to: [IpAddr; 2], port: u16, server: &str, seen: [IpAddr; 2]) -> Result<()> {
         to.into_iter().zip(seen).try_for_each(|(to, seen)| {
             let what = format!("{client} reaches {server} at {to} port {port}");
-            let source = eventually(&what, || self.connect(client, (to, port).into(), server))?;
+            let (_, source) = eventually(&what, || self.connect(client, (to, port).into(), server))?;
+            let source = source.ip().to_canonical();
             ensure!(source == seen, "{what} from {source}, not from {seen}");
             Ok(())
         })
@@ -141,6 +143,13 @@ fn node_ports(lab: &Lab) -> Result<()> {
     let site = Site::create(lab, "node-ports")?;
     site.balance(FAR.addresses())?;
     site.connects("fab1", VIP.addresses(), 80, "vm", PORTS[0].addresses())?;
+    for node in own(0) {
+        // A backend in TIME-WAIT accepts a reused port only from the client that had it.
+        let (port, seen) = eventually("the node port opens", || {
+            site.connect("fab3", (node, 30080).into(), "vm")
+        })?;
+        ensure!(seen.port() == port, "the client's port {port} became {seen}");
+    }
     for client in HOSTS.into_iter().chain(["vm"]) {
         site.connects(client, own(0), 30080, "vm", own(0))?;
     }
