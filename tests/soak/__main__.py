@@ -17,7 +17,7 @@ from .connections import Connection, LongConnections, outcome
 from .events import Events
 from .load import LATE_COPY_SECONDS, Load
 from .recorder import Recorder
-from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, Tenant
+from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, SameHostTenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
 ROUND_SECONDS = 60
@@ -33,7 +33,7 @@ class Soak:
         nat_tenant, events = (BgpTenant, BgpEvents) if bgp else (NatTenant, Events)
         domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
         self.nat_tenants = [nat_tenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
-        self.tenants = [*self.nat_tenants, Tenant("gray", len(domains), GENEVE)]
+        self.tenants = [*self.nat_tenants, SameHostTenant("gray", len(domains), GENEVE)]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths, long)
@@ -42,6 +42,7 @@ class Soak:
         self.load_seconds = 0
 
     async def run(self):
+        self.recorder.log(f"started at {time.strftime('%T', time.gmtime())} UTC")
         await self.set_up()
         bulk_paths = [path for tenant in self.nat_tenants if self.long for path in tenant.bulk_paths()]
         holders = await bulk.open_all(bulk_paths) if bulk_paths else {}

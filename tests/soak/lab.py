@@ -4,6 +4,7 @@ import asyncio
 import ctypes
 import json
 import os
+import shutil
 import subprocess
 import time
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ LAB_ID = f"t{os.getpid()}-soak"
 LAB_SH = [REPO / "deploy/lab.sh", "--id", LAB_ID]
 STATE = Path("/run/fabric-lab") / LAB_ID
 FILES = STATE / "soak"
+KEPT_LOGS = REPO / "target/soak-logs"
 HOSTS = ["fab1", "fab2", "fab3", "fab4"]
 CLONE_NEWNET = 0x40000000
 
@@ -37,6 +39,9 @@ async def up():
 
 async def down():
     await stop(children)
+    KEPT_LOGS.mkdir(parents=True, exist_ok=True)
+    for log in STATE.glob("*/log"):
+        shutil.copy(log, KEPT_LOGS / f"{log.parent.name}.log")
     batch = "".join(f"netns delete {netns(name)}\n" for name in namespaces)
     subprocess.run(["ip", "-force", "-batch", "-"], input=batch, text=True)
     if STATE.exists():

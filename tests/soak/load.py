@@ -112,7 +112,7 @@ class Load:
         """Records each transfer, and returns their number."""
         options = ["-q", "-s", "--no-progress-meter", "--noproxy", "*", "-H", "Connection: close", "-m", HTTP_TIMEOUT]
         options += ["-o", "/dev/null", "-w", CURL_RESULT]
-        results = 0
+        results, expected = 0, path.server.name if path.server else f"{path.tenant}-"
         async for line in output(path, "nice", "-n", niceness, "curl", *options, *arguments):
             if line.count("|") != CURL_RESULT.count("|"):
                 self.recorder.log(f"  {path}: {line}")
@@ -121,7 +121,7 @@ class Load:
             error = None
             if code != "0":
                 error = f"curl {code}: {CURL_ERRORS.get(code, message)}"
-            elif int(size) != PAGE_BYTES or (kind != "tftp" and not server.startswith(f"{path.tenant}-")):
+            elif int(size) != PAGE_BYTES or (kind != "tftp" and not server.startswith(expected)):
                 error = f"{size} bytes from '{server}'"
             self.recorder.record(kind, path, error, float(seconds))
             results += 1
@@ -132,7 +132,9 @@ class Load:
         if not queries.exists():
             queries.write_text("soak.test A\n")
         options = f"-v -c 8 -q 1000 -l 1000000 -t {DNS_TIMEOUT} -Q {math.ceil(self.rates['dns', path])}"
-        async for line in output(path, "dnsperf", "-s", path.address, "-d", queries, *options.split()):
+        # A loss is dated by its report, which therefore must not wait behind a burst.
+        dnsperf = ["nice", "-n", -10, "dnsperf", "-s", path.address, "-d", queries]
+        async for line in output(path, *dnsperf, *options.split()):
             match line.split():
                 case [">", "T", *_]:
                     self.recorder.record("dns", path, "lost", DNS_TIMEOUT)

@@ -32,6 +32,8 @@ class Path:
     address: str
     # Its share of the steady load, relative to other paths.
     weight: float = 1
+    # The only guest that may answer its HTTP requests.
+    server: Machine | None = None
 
     @property
     def url_host(self):
@@ -121,8 +123,26 @@ class Tenant:
     def paths(self):
         return self.dual_stack("host-mode", self.client, self.outside.addresses, 0.2)
 
-    def dual_stack(self, name, client, addresses, weight=1):
-        return [Path(self.name, name, client, address, weight * self.load) for address in addresses]
+    def dual_stack(self, name, client, addresses, weight=1, server=None):
+        return [Path(self.name, name, client, address, weight * self.load, server) for address in addresses]
+
+
+class SameHostTenant(Tenant):
+    """Its client also uses a load balancer with `sameHost`, which must never choose the backend on the other host."""
+
+    def __init__(self, name, index, tunnels):
+        super().__init__(name, index, tunnels)
+        self.local_backend = self.add_guest("local", self.client.host)
+        self.add_guest("local", API_HOST)
+        self.internal = inner(BACK, 100)
+
+    def objects(self):
+        yield from super().objects()
+        backends = dict(selector=selector("local"), sameHost=True)
+        yield "LoadBalancer", "local", dict(addresses=self.internal, ports=served_ports(), backends=backends)
+
+    def paths(self):
+        return super().paths() + self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
 
 
 class NatTenant(Tenant):
@@ -209,9 +229,12 @@ def floating_ips(name, addresses, guest):
         yield "FloatingIP", f"{name}-{family}", dict(gateway="out", address=address, endpoint=guest.endpoint)
 
 
+def served_ports():
+    return [dict(port=port) for port in [80, *LONG_PORTS]] + [dict(protocol="udp", port=port) for port in (53, 69)]
+
+
 def load_balancer(role, addresses, draining, node_ports=False):
-    ports = [dict(port=port) for port in [80, *LONG_PORTS]] + [dict(protocol="udp", port=port) for port in (53, 69)]
-    ports = [port | dict(nodePort=port["port"]) for port in ports] if node_ports else ports
+    ports = [port | dict(nodePort=port["port"]) for port in served_ports()] if node_ports else served_ports()
     backends = dict(selector=selector(role), draining=[guest.endpoint for guest in draining])
     check = dict(type="http", port=LONG_PORTS[0], path="/empty")
     return "LoadBalancer", role, dict(addresses=addresses, ports=ports, backends=backends, healthCheck=check)
