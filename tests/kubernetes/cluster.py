@@ -3,6 +3,7 @@
 import http.client
 import json
 import secrets
+import socket
 import ssl
 import time
 import unittest
@@ -49,6 +50,8 @@ def api_connection(source=fab1, address=fab1.addresses[4], port=6443):
     connection = http.client.HTTPConnection(address, port)
     connection.sock = TLS.wrap_socket(source.connect(address, port), server_hostname=address)
     connection.sock.settimeout(60)
+    # A request's body would otherwise wait 40 ms for the ACK of its headers.
+    connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
 
