@@ -108,10 +108,13 @@ while bytes.fromhex(\"c0ffee\" * 4) not in os.read(tap, 2048): pass'"
 
 # A web server stands in for Kubernetes. The controller asks it for the lease only after the daemon has answered.
 kubernetes_controller() {
-    local before
+    local before ca
+    # The guest has no system CAs to fall back on.
+    ca=$(openssl req -x509 -newkey ed25519 -nodes -keyout /dev/null -subj /CN=ca 2>/dev/null | base64 -w0)
     expect 1 'systemd-run --unit apiserver -p Type=exec python3 -u -m http.server -b 127.0.0.1 -d /srv 6443'
     expect 1 "echo '{current-context: a, contexts: [{name: a, context: {cluster: a}}],
-        clusters: [{name: a, cluster: {server: \"http://127.0.0.1:6443\"}}]}' >/etc/fabric/kube-controller.conf"
+        clusters: [{name: a, cluster: {server: \"http://127.0.0.1:6443\", certificate-authority-data: $ca}}]}' \
+        >/etc/fabric/kube-controller.conf"
     expect 1 'printf "%s\n" FABRIC_KUBE_DOMAIN=blue FABRIC_KUBE_NETWORK=lan >/etc/fabric/fabric-kube.env'
     expect 1 'systemctl enable --now fabric-kube'
     eventually 1 'journalctl -u apiserver | grep leases/fabric-kube'
