@@ -82,6 +82,9 @@ cni_config() {
 }
 
 containerd_config() {
+    local is_cgroup2=false
+    # systemd does not enable the cpu controller by default, and runc would fail to set a container's weight.
+    [[ ! -e /sys/fs/cgroup/cgroup.controllers ]] || is_cgroup2=true
     cat <<TOML
 version = 2
 state = "$kube/$1/containerd"
@@ -90,6 +93,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 sandbox_image = "$KUBE_IMAGE"
 restrict_oom_score_adj = true
 disable_apparmor = true
+disable_cgroup = $is_cgroup2
 netns_mounts_under_state_dir = true
 stats_collect_period = 300
 [plugins."io.containerd.grpc.v1.cri".cni]
