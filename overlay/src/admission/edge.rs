@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use membership::id::Label;
 
+use super::affected;
 use super::contents::Contents;
 use super::edge_fault::EdgeFault as Fault;
 use super::externals::Externals;
@@ -40,9 +41,10 @@ pub(super) fn check(
     part: &[(usize, &Object)],
     outside: &Outside<'_>,
 ) -> Vec<Refusal> {
-    let mut faults = Rules::faults(domain, (before, after), outside);
+    let affected = affected::balancers(before, after, part);
+    let mut faults = Rules::faults(domain, (before, after), affected.as_ref(), outside);
     if !faults.is_empty() {
-        let old = Rules::faults(domain, (before, before), outside);
+        let old = Rules::faults(domain, (before, before), affected.as_ref(), outside);
         faults.retain(|(kind, name), fault| {
             old.get(&(*kind, name)) != Some(fault) || before.get(*kind, name) != after.get(*kind, name)
         });
@@ -90,10 +92,11 @@ struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// The first fault of each object in `contents`.
+    /// The first fault of each object in `contents`. Load balancers can be limited to the `affected` ones.
     fn faults(
         domain: &'a DomainName,
         (stored, contents): (&Contents, &'a Contents),
+        affected: Option<&BTreeSet<&Label>>,
         outside: &'a Outside<'a>,
     ) -> BTreeMap<(Kind, &'a Label), (&'static str, Fault)> {
         let (mut externals, gateways) = (outside.externals.clone(), contents.gateways.iter());
@@ -106,6 +109,8 @@ impl<'a> Rules<'a> {
                 .clone()
                 .for_each(|(name, it)| externals.set(domain, name, it, true));
         }
+        let is_affected = |(name, _): &(&Label, _)| affected.is_none_or(|it| it.contains(name));
+        let balancers = Vec::from_iter(contents.balancers.iter().filter(is_affected));
         let pools = gateways.clone().flat_map(|(_, it)| it.pool());
         let mut rules = Self {
             domain,
@@ -115,10 +120,9 @@ impl<'a> Rules<'a> {
             externals,
             pools: pools.map(|it| (it, ())).collect(),
             gateway_of: gateways.rev().map(|(name, it)| (&it.router, name)).collect(),
-            frontends: contents
-                .balancers
-                .values()
-                .flat_map(|it| it.addresses.iter().map(|address| (*address, it.network.as_ref())))
+            frontends: balancers
+                .iter()
+                .flat_map(|(_, it)| it.addresses.iter().map(|address| (*address, it.network.as_ref())))
                 .collect(),
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
@@ -143,9 +147,8 @@ impl<'a> Rules<'a> {
                 .filter_map(|(name, it)| Some(((Kind::FloatingIP, name), rules.floating_ip(name, it).err()?))),
         );
         faults.extend(
-            contents
-                .balancers
-                .iter()
+            balancers
+                .into_iter()
                 .filter_map(|(name, it)| Some(((Kind::LoadBalancer, name), rules.balancer(name, it).err()?))),
         );
         faults

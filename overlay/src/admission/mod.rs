@@ -6,6 +6,7 @@
 //! `fill` chooses values, `rules` and `routing` validate, and [`delete()`] finds an object's dependants.
 
 mod addressing;
+mod affected;
 pub mod catalogue;
 mod chains;
 pub(crate) mod contents;

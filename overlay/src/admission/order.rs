@@ -6,14 +6,16 @@
 //!    *fence*) covers these batches.
 //! 3. New objects and changes that do not affect policy. Each intermediate state is a subset of the new state.
 
+use std::cell::LazyCell;
+
 use membership::id::Label;
 use membership::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Key};
 use serde_json::json;
 
 use super::contents::Contents;
 use super::{Change, Outcome, selectors};
+use crate::object::kinds::endpoint::Labels;
 pub use crate::object::policy::FENCE;
-use crate::object::policy::Selector;
 use crate::object::{EndpointSpec, Kind, Spec};
 use crate::types::hash::Hash;
 
@@ -65,31 +67,35 @@ fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [
         .map(|it| &it.object)
         .collect();
     changed.sort_by_key(|it| it.kind());
-    let kinds = [Kind::SecurityPolicy, Kind::Chain, Kind::LoadBalancer].into_iter();
-    let stored: Vec<_> = kinds
-        .flat_map(|kind| {
+    let stored = LazyCell::new(|| {
+        let kinds = [Kind::SecurityPolicy, Kind::Chain, Kind::LoadBalancer].into_iter();
+        let of_kind = |kind| {
             before
                 .names(kind)
                 .into_iter()
                 .filter_map(move |name| before.get(kind, name))
-        })
-        .collect();
-    let selectors: Vec<_> = stored
-        .iter()
-        .chain(changed.iter().map(|it| &it.spec))
-        .flat_map(selectors::of)
-        .collect();
+        };
+        Vec::from_iter(kinds.flat_map(of_kind))
+    });
+    let selectors = LazyCell::new(|| {
+        let specs = stored.iter().chain(changed.iter().map(|it| &it.spec));
+        Vec::from_iter(specs.flat_map(selectors::of))
+    });
+    let selects_alike =
+        |old: &Labels, new: &Labels| old == new || selectors.iter().all(|it| it.selects(old) == it.selects(new));
     let mut phases = [Vec::new(), Vec::new(), Vec::new()];
     for (kind, name) in deleted {
         phases[usize::from(*kind != Kind::Endpoint)].push((kind.key(name), None));
     }
-    for object in changed {
+    for object in &changed {
         let mut old = before.get(object.kind(), &object.name);
         let changes_owner = old.as_ref().is_some_and(|it| it.owner() != object.spec.owner());
         old.iter_mut().for_each(|it| it.set_owner(object.spec.owner().cloned()));
         let decides = match (old, &object.spec) {
             (Some(old), new) if changes_owner && old == *new => false,
-            (Some(Spec::Endpoint(old)), Spec::Endpoint(new)) => !is_cosmetic(old, new, &selectors),
+            (Some(Spec::Endpoint(old)), Spec::Endpoint(new)) => {
+                !(selects_alike(&old.labels, &new.labels) && is_cosmetic(old, new))
+            }
             (old, new) => {
                 old.is_some()
                     || matches!(
@@ -103,17 +109,15 @@ fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [
     phases
 }
 
-fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec, selectors: &[&Selector]) -> bool {
-    let selects_alike = |it: &&Selector| it.selects(&old.labels) == it.selects(&new.labels);
-    (old.labels == new.labels || selectors.iter().all(selects_alike))
-        && *new
-            == EndpointSpec {
-                labels: new.labels.clone(),
-                description: new.description.clone(),
-                binding: new.binding.clone(),
-                metadata: new.metadata.clone(),
-                ..old
-            }
+/// Whether the specs differ only in their labels, and in fields that decide no verdict.
+fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec) -> bool {
+    *new == EndpointSpec {
+        labels: new.labels.clone(),
+        description: new.description.clone(),
+        binding: new.binding.clone(),
+        metadata: new.metadata.clone(),
+        ..old
+    }
 }
 
 /// Builds the deny-all policy. Its description identifies the apply by a hash of the object names.

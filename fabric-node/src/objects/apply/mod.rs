@@ -85,7 +85,7 @@ pub(crate) async fn apply(
     if request.dry_run {
         let changed = plans
             .iter_mut()
-            .filter(|it| !it.before.endpoints.is_empty() && it.order.batches.iter().any(|it| !it.is_empty()));
+            .filter(|it| !it.before().endpoints.is_empty() && it.order.batches.iter().any(|it| !it.is_empty()));
         let writes = changed
             .map(|it| (it.domain.clone(), it.order.batches.drain(..).flatten().collect()))
             .collect();
@@ -259,7 +259,7 @@ fn report(store: &ObjectStore, plans: Vec<Plan>, with_specs: bool) -> Applied {
         .into_iter()
         .map(|(plan, change @ Change { object, .. })| AppliedObject {
             before: with_specs
-                .then(|| plan.before.get(object.kind(), &object.name))
+                .then(|| plan.before().get(object.kind(), &object.name))
                 .flatten()
                 .map(|it| json!(it)),
             after: with_specs.then(|| json!(object.spec)),

@@ -1,6 +1,7 @@
 //! Plans the writes of an apply, and collects its warnings.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use membership::id::Label;
 use overlay::admission::order::{self, Batches};
@@ -27,7 +28,8 @@ pub(super) type Pruned = BTreeMap<DomainName, Vec<(Kind, Label)>>;
 /// One domain's part of an apply.
 pub(super) struct Plan {
     pub(super) domain: DomainName,
-    pub(super) before: Contents,
+    /// It shares the objects with the cache, so it is cheaper than a copy of one domain.
+    stored: Catalogue,
     pub(super) changes: Vec<Change>,
     pub(super) pruned: Vec<(Kind, Label)>,
     pub(super) order: Batches,
@@ -95,15 +97,12 @@ pub(super) fn plans(
 ) -> Result<Vec<Plan>, ApiError> {
     let plans = admitted(verdicts, documents)?.into_iter().map(|(domain, mut changes)| {
         changes.iter_mut().for_each(|change| mark_if_conflicted(store, change));
-        let before = store
-            .views
-            .with_catalogue(|it| it.domain(&domain).cloned())
-            .unwrap_or_default();
+        let stored = store.views.with_catalogue(Catalogue::clone);
         let pruned = pruned.remove(&domain).unwrap_or_default();
         Plan {
-            order: order::batches(&before, &changes, &pruned),
+            order: order::batches(contents(&stored, &domain), &changes, &pruned),
             domain,
-            before,
+            stored,
             changes,
             pruned,
         }
@@ -123,14 +122,24 @@ fn mark_if_conflicted(store: &ObjectStore, change: &mut Change) {
     }
 }
 
+fn contents<'a>(catalogue: &'a Catalogue, domain: &DomainName) -> &'a Contents {
+    static EMPTY: LazyLock<Contents> = LazyLock::new(Contents::default);
+    catalogue.domain(domain).unwrap_or(&EMPTY)
+}
+
 impl Plan {
+    /// The domain's objects before the apply.
+    pub(super) fn before(&self) -> &Contents {
+        contents(&self.stored, &self.domain)
+    }
+
     /// Warns of addresses that were written with another prefix length than their subnet's.
     pub(super) fn prefix_warnings(&self, documents: &[Document]) -> Vec<String> {
         let given = self.changes.iter().filter_map(|it| match &it.object.spec {
             Spec::Network(spec) => Some((&it.object.name, spec)),
             _ => None,
         });
-        let stored = self.before.networks.iter().map(|(name, (spec, _))| (name, spec));
+        let stored = self.before().networks.iter().map(|(name, (spec, _))| (name, spec));
         let (networks, mut warnings) = (BTreeMap::from_iter(stored.chain(given)), Vec::new());
         for change in &self.changes {
             for written in documents.get(change.index).iter().flat_map(|it| &it.prefix_lengths) {
@@ -150,7 +159,7 @@ impl Plan {
     }
 
     pub(super) fn warnings(&self, store: &ObjectStore) -> Vec<String> {
-        let (domain, unmatched) = (&self.domain, selectors::unmatched(&self.before, &self.changes));
+        let (domain, unmatched) = (&self.domain, selectors::unmatched(self.before(), &self.changes));
         let mut warnings: Vec<_> = unmatched
             .iter()
             .take(UNMATCHED_MAX)
@@ -169,15 +178,15 @@ impl Plan {
             ));
         }
         warnings.extend(
-            hazards::of(&self.before, &self.changes)
+            hazards::of(self.before(), &self.changes)
                 .into_iter()
-                .chain(hazards::released_ports(&self.before, &self.changes, &self.pruned))
-                .chain(lowered_mtus(&self.before, &self.changes, || {
+                .chain(hazards::released_ports(self.before(), &self.changes, &self.pruned))
+                .chain(lowered_mtus(self.before(), &self.changes, || {
                     store.views.read(domain).view
                 }))
                 .map(|it| format!("domain {domain}: {it}")),
         );
-        if self.order.fenced && !self.before.endpoints.is_empty() {
+        if self.order.fenced && !self.before().endpoints.is_empty() {
             warnings.push(format!("domain {domain}: more than one batch of changes affects policy, so its traffic is denied while they are written"));
         }
         let removes_fence = || {
@@ -187,7 +196,7 @@ impl Plan {
                 .flatten()
                 .any(|(key, _)| &*key.name == order::FENCE)
         };
-        if self.before.policies.keys().any(|it| it.as_str() == order::FENCE) && !removes_fence() {
+        if self.before().policies.keys().any(|it| it.as_str() == order::FENCE) && !removes_fence() {
             warnings.push(format!(
                 "domain {domain}: an earlier apply is unfinished, so all traffic is denied until it is repeated"
             ));

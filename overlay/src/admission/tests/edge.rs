@@ -98,6 +98,33 @@ fn one_apply_cannot_give_an_address_to_two_domains() {
 }
 
 #[test]
+fn a_change_is_checked_against_the_load_balancers_that_it_does_not_name() {
+    let existing = [
+        "Endpoint red host network: lan, allowedAddresses: [172.16.0.1]",
+        "LoadBalancer red m addresses: [10.0.0.9], ports: [{port: 1, nodePort: 30001}], backends: {addresses: [172.16.0.1]}",
+    ];
+    let node_port = "addresses: [10.0.0.8], ports: [{port: 2, nodePort: 30001}], backends: {selector: {}}";
+    for (object, reason) in [
+        ("Endpoint red host network: lan", "conflicts with LoadBalancer m"),
+        (
+            "Endpoint red x network: lan, allowedAddresses: [10.0.0.9]",
+            "conflicts with LoadBalancer m",
+        ),
+        (
+            &format!("LoadBalancer red a {node_port}"),
+            "conflicts with LoadBalancer m",
+        ),
+        (&format!("LoadBalancer red z {node_port}"), "belongs to LoadBalancer m"),
+        ("LoadBalancer red z WEB, addresses: []", "at least one is required"),
+    ] {
+        let mut catalogue = base();
+        assert_eq!(try_apply(&mut catalogue, &existing), "0 created; 1 created");
+        let outcome = try_apply(&mut catalogue, &[object]);
+        assert!(outcome.contains(reason), "{object}: {outcome}");
+    }
+}
+
+#[test]
 fn an_existing_fault_does_not_block_other_changes() {
     let mut catalogue = base();
     catalogue.node_addresses = std::sync::Arc::new([[203, 0, 113, 30].into()].into());
