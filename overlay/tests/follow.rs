@@ -36,6 +36,8 @@ objects:
 - {stamp: 1, kind: Gateway, domain: red, name: out, spec: {router: core, mode: nat, nodes: [gamma], interface: ext0, nextHops: [203.0.113.1], addressPool: [203.0.113.16/28]}}
 - {stamp: 1, kind: FloatingIP, domain: red, name: ip, spec: {gateway: out, address: 203.0.113.17, endpoint: e1}}
 - {stamp: 1, kind: LoadBalancer, domain: red, name: lb, spec: {addresses: [10.0.0.14, 203.0.113.18], ports: [{port: 80}], backends: {selector: {matchLabels: {app: a1}}, addresses: [10.0.0.4]}}}
+- {stamp: 1, kind: LoadBalancer, domain: red, name: stray, spec: {addresses: [10.8.0.1], ports: [{port: 80}], backends: {selector: {}}}}
+- {stamp: 1, kind: SecurityPolicy, domain: red, name: all, spec: {appliesTo: {}, egress: [{action: allow}]}}
 - {stamp: 1, kind: SecurityPolicy, domain: red, name: web, spec: {appliesTo: {matchLabels: {app: a1}}, ingress: [{action: allow, from: {selector: {matchLabels: {app: a2}}}}]}}
 ";
 
@@ -406,6 +408,38 @@ fn policy_edits_recompile_no_endpoint() {
         assert_eq!(change.previous_rules.as_ref(), Some(&installed.rules), "{new}");
         apply(&mut installed, change);
         assert_eq!(installed, overlay::compile(&world.view(), host));
+    }
+}
+
+#[test]
+fn policies_come_and_go_beside_an_undecodable_one() {
+    let (host, mut world, web) = (lab::node("gamma"), World::new(), Key::new("SecurityPolicy", "web"));
+    let damaged = world.intents.iter_mut().find(|it| &*it.key.name == "all").unwrap();
+    damaged.body.as_mut().unwrap().version = u16::MAX;
+    let (mut followed, mut installed) = IncrementalState::start(&world.view(), host, Holdings::of(&world));
+    let with = world.intents.clone();
+    let without = Vec::from_iter(with.iter().filter(|it| it.key != web).cloned());
+    for intents in [without, with] {
+        world.intents = intents;
+        let part = followed.affected_part(&[web.clone()].into(), &world, &world.cluster(), &verify);
+        apply(&mut installed, followed.recompile(part.unwrap()).unwrap());
+        assert_eq!(installed, overlay::compile(&world.view(), host));
+    }
+}
+
+#[test]
+fn an_edit_of_clashing_load_balancers_needs_a_full_compile() {
+    let mut world = World::new();
+    world.intents = lab::Input::read(&BASE_DOMAIN.replace("10.8.0.1", "10.0.0.14")).intents();
+    let (followed, _) = IncrementalState::start(&world.view(), lab::node("gamma"), Holdings::of(&world));
+    for name in ["lb", "stray"] {
+        let touched = [Key::new("LoadBalancer", name)].into();
+        assert!(
+            followed
+                .affected_part(&touched, &world, &world.cluster(), &verify)
+                .is_none(),
+            "{name}"
+        );
     }
 }
 

@@ -17,14 +17,17 @@ use crate::object::{FloatingIPSpec, Kind, LoadBalancerSpec};
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::view::View;
 
+pub(super) type Balancers = BTreeMap<Label, Balancer>;
 type FloatingIPs<'a> = BTreeMap<IpAddr, (&'a Label, &'a FloatingIPSpec)>;
 
 /// Compiles all gateways, floating IPs and load balancers. `members` lists only endpoints that are in the view.
+/// Load balancers that are already `compiled` replace those of the view.
 pub(super) fn compile(
     view: &View,
     here: NodeId,
     segments: &Segments,
     admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
+    compiled: Option<Balancers>,
     report: &mut Report,
 ) -> Edge {
     let mut edge = Edge {
@@ -32,7 +35,7 @@ pub(super) fn compile(
         ..Edge::default()
     };
     let floating = floating_ips(view, &edge, report);
-    edge.balancers = balancers(view, here, segments, &edge, &floating, report);
+    edge.balancers = compiled.unwrap_or_else(|| balancers(view, here, segments, &edge, &floating, report));
     if !edge.is_empty() {
         let index = Index::new(&edge, segments, &floating);
         edge.members = admitted
@@ -125,7 +128,7 @@ fn balancers(
     edge: &Edge,
     floating: &FloatingIPs<'_>,
     report: &mut Report,
-) -> BTreeMap<Label, Balancer> {
+) -> Balancers {
     let (mut balancers, mut taken) = (BTreeMap::new(), BTreeMap::new());
     for ((_, name), spec) in &view.edge.balancers {
         let mut frontends = Vec::new();

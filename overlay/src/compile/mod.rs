@@ -49,8 +49,8 @@ pub fn compile(view: &View, here: NodeId) -> Forwarding {
 
 /// Compiles the whole domain, with the networks in `elsewhere` even if they have no local port.
 pub(crate) fn compile_all(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>) -> (Forwarding, Policies) {
-    let (policies, rules) = policies::compile(view);
-    let mut forwarding = compile_part(view, here, elsewhere, &policies);
+    let (policies, rules) = policies::compile(view, &view.policies);
+    let mut forwarding = compile_part(view, here, elsewhere, &policies, None);
     if !forwarding.networks.is_empty() {
         forwarding.rules = rules;
     }
@@ -59,7 +59,13 @@ pub(crate) fn compile_all(view: &View, here: NodeId, elsewhere: &BTreeSet<Networ
 
 /// Compiles a view that has only some of a domain's endpoints. It must include all that can conflict with them, and all
 /// next hops and host ports. `elsewhere` lists the networks in which the omitted endpoints have local ports. The result has no rules.
-fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, policies: &Policies) -> Forwarding {
+fn compile_part(
+    view: &View,
+    here: NodeId,
+    elsewhere: &BTreeSet<NetworkName>,
+    policies: &Policies,
+    balancers: Option<edge::Balancers>,
+) -> Forwarding {
     let mut report = policies.report.clone();
     for ((kind, name), why) in &view.unreadable {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
@@ -67,7 +73,7 @@ fn compile_part(view: &View, here: NodeId, elsewhere: &BTreeSet<NetworkName>, po
     let segments = connected_segments(view, &mut report);
     let admitted = endpoints::compile(view, &segments, &mut report);
     let mut routers = routers::compile(view, here, &segments, &admitted, &mut report);
-    let mut edge = edge::compile(view, here, &segments, &admitted, &mut report);
+    let mut edge = edge::compile(view, here, &segments, &admitted, balancers, &mut report);
     edge::add_routes(view, &edge, &mut routers, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
     host_ports::configure(&mut ports, &admitted, &edge);
@@ -129,7 +135,7 @@ pub fn edge(view: &View, here: NodeId) -> Edge {
     let mut report = Report::default();
     let segments = connected_segments(view, &mut report);
     let admitted = endpoints::compile(view, &segments, &mut report);
-    edge::compile(view, here, &segments, &admitted, &mut report)
+    edge::compile(view, here, &segments, &admitted, None, &mut report)
 }
 
 fn connected_segments(view: &View, report: &mut Report) -> Segments {

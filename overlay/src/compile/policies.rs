@@ -1,11 +1,14 @@
 //! Compiles a domain's default policy and rules, and reports the policies' conditions.
 
+use std::collections::BTreeMap;
+
 use super::ruleset::{Ruleset, Selectors, Size};
 use crate::forwarding::Rule;
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::Kind;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::policy::FENCE;
+use crate::types::name::PolicyName;
 use crate::view::{PolicyVersion, View};
 
 /// What the compilation of endpoints needs to know of the policies.
@@ -17,9 +20,9 @@ pub(crate) struct Policies {
 }
 
 /// Compiles the policies and their rules. If the rules exceed the limits, all traffic is denied.
-pub(crate) fn compile(view: &View) -> (Policies, Vec<Rule>) {
+pub(crate) fn compile(view: &View, policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> (Policies, Vec<Rule>) {
     let mut report = Report::default();
-    for (name, versions) in &view.policies {
+    for (name, versions) in policies {
         if name.as_str() == FENCE {
             report.add(Kind::Domain, view.domain.as_str(), &Cause::ApplyUnfinished);
         }
@@ -37,7 +40,7 @@ pub(crate) fn compile(view: &View) -> (Policies, Vec<Rule>) {
     {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
     }
-    let (default, Ruleset { rules, selectors }) = match Ruleset::of(&view.policies) {
+    let (default, Ruleset { rules, selectors }) = match Ruleset::of(policies) {
         Ok(ruleset) => (view.spec.default_policy, ruleset),
         Err(Size { rules, groups }) => {
             report.add(

@@ -1,42 +1,13 @@
-//! The decoded load balancers of a domain. A change of only their backends needs no full compile.
+//! A change of only a load balancer's backends needs no full compile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use membership::hlc::Stamp;
 use membership::id::Label;
 
 use super::{IncrementalState, Records};
-use crate::object::{Kind, LoadBalancerSpec, Spec};
-use crate::view::View;
-
-/// Saves decoding all load balancers for each change of an endpoint.
-#[derive(Debug)]
-pub(super) struct Balancers {
-    specs: BTreeMap<(Stamp, Label), Arc<LoadBalancerSpec>>,
-    unreadable: BTreeMap<(Kind, String), String>,
-}
-
-impl Balancers {
-    pub(super) fn of(view: &View) -> Self {
-        let mut unreadable = view.unreadable.clone();
-        unreadable.retain(|(kind, _), _| *kind == Kind::LoadBalancer);
-        Self {
-            specs: view.edge.balancers.clone(),
-            unreadable,
-        }
-    }
-
-    /// Completes a view that has only the changed load balancers.
-    pub(super) fn add_to(&self, view: &mut View) {
-        let changed = std::mem::replace(&mut view.edge.balancers, self.specs.clone());
-        let names = BTreeSet::from_iter(changed.keys().map(|(_, name)| name));
-        view.edge.balancers.retain(|(_, name), _| !names.contains(name));
-        view.edge.balancers.extend(changed);
-        view.unreadable.extend(self.unreadable.clone());
-    }
-}
+use crate::forwarding::edge::Balancer;
+use crate::object::{Kind, Spec};
 
 impl IncrementalState {
     /// The addresses that have joined or left a load balancer's backends, or `None` if more has changed.
@@ -55,7 +26,13 @@ impl IncrementalState {
             self.forwarding.edge.members.len() == self.primary.len()
                 && !selectors.any(|it| self.identities.any_matches(it))
         };
+        // An edit can change which of two clashing load balancers is the older.
+        let may_clash = |it: &Balancer| {
+            it.frontends.len() < it.spec.addresses.len()
+                && it.spec.addresses.iter().any(|it| old.addresses.contains(it))
+        };
         if new != *old
+            || self.forwarding.edge.balancers.values().any(may_clash)
             || backends.same_host != old.backends.same_host
             || backends.selector != old.backends.selector && !selects_none()
         {

@@ -21,13 +21,14 @@ use std::sync::Arc;
 
 use membership::id::NodeId;
 
-use self::balancers::Balancers;
 use self::identities::Identities;
 use super::policies::{self, Policies};
 use super::{compile_all, compile_part};
+use crate::forwarding::condition::Conditions;
 use crate::forwarding::{Change, FdbEntry, Forwarding, Identity, Location, Rule};
-use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
-use crate::view::View;
+use crate::object::Kind;
+use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, Vni};
+use crate::view::{PolicyVersion, View};
 
 pub use crate::compat::compile_incremental::*;
 pub use holdings::Holdings;
@@ -48,8 +49,11 @@ pub struct IncrementalState {
     counts: BTreeMap<(Vni, NodeId), u32>,
     pub(crate) holdings: Holdings,
     policies: Policies,
+    /// Saves decoding all policies when one changes.
+    decoded_policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
     identities: Identities,
-    balancers: Balancers,
+    /// Only a full compile changes them.
+    balancer_conditions: Conditions,
 }
 
 /// The key, location and identity of an FDB entry.
@@ -67,6 +71,10 @@ impl IncrementalState {
     #[must_use]
     pub fn start(view: &View, here: NodeId, holdings: Holdings) -> (Self, Forwarding) {
         let (forwarding, policies) = compile_all(view, here, &BTreeSet::new());
+        let of_balancers = forwarding
+            .conditions
+            .iter()
+            .filter(|((kind, _), _)| *kind == Kind::LoadBalancer);
         let mut followed = Self {
             here,
             forwarding: Forwarding {
@@ -93,7 +101,8 @@ impl IncrementalState {
             holdings,
             policies,
             identities: Identities::default(),
-            balancers: Balancers::of(view),
+            decoded_policies: view.policies.clone(),
+            balancer_conditions: of_balancers.map(|(key, it)| (key.clone(), it.clone())).collect(),
         };
         for (at, station) in &forwarding.stations {
             followed.insert_entry(*at, station, view);
@@ -108,20 +117,19 @@ impl IncrementalState {
 
     /// Recompiles the affected endpoints. Returns `None` if other endpoints are affected too; the caller must then run
     /// a full compile.
-    pub fn recompile(&mut self, part: Part) -> Option<Change> {
+    pub fn recompile(&mut self, mut part: Part) -> Option<Change> {
         let elsewhere = self.other_local_networks(&part.names);
-        let previous_rules = part.has_policies.then(|| self.replace_policies(&part.view)).flatten();
-        let compiled = compile_part(&part.view, self.here, &elsewhere, &self.policies);
+        let previous_rules = self.replace_policies(&mut part);
+        let mut balancers = std::mem::take(&mut self.forwarding.edge.balancers);
+        for ((_, name), spec) in &part.view.edge.balancers {
+            balancers.get_mut(name)?.spec = spec.clone();
+        }
+        let mut compiled = compile_part(&part.view, self.here, &elsewhere, &self.policies, Some(balancers));
         if !self.has_same_networks(&compiled) {
             return None;
         }
-        if part.has_balancers {
-            // An edit can change which of two clashing load balancers is the older.
-            let [old, new] = [&self.forwarding, &compiled].map(|it| it.edge.balancers.values().map(|it| &it.frontends));
-            old.eq(new).then_some(())?;
-            self.balancers = Balancers::of(&part.view);
-            self.forwarding.edge.balancers = compiled.edge.balancers;
-        }
+        self.forwarding.edge.balancers = compiled.edge.balancers;
+        compiled.conditions.extend(self.balancer_conditions.clone());
         let mut stations = BTreeMap::new();
         for name in &part.names {
             if let Some(gone) = self.remove_entry(name) {
@@ -168,9 +176,16 @@ impl IncrementalState {
         })
     }
 
-    /// Recompiles the policies. Returns the previous rules if they or their selectors have changed.
-    fn replace_policies(&mut self, view: &View) -> Option<Vec<Rule>> {
-        let (policies, rules) = policies::compile(view);
+    /// Recompiles the policies if the part has any. Returns the previous rules if they or their selectors have changed.
+    fn replace_policies(&mut self, part: &mut Part) -> Option<Vec<Rule>> {
+        if part.policies.is_empty() {
+            return None;
+        }
+        for name in &part.policies {
+            self.decoded_policies.remove(name);
+        }
+        self.decoded_policies.extend(std::mem::take(&mut part.view.policies));
+        let (policies, rules) = policies::compile(&part.view, &self.decoded_policies);
         let previous = std::mem::replace(&mut self.policies, policies);
         self.forwarding.default_policy = self.policies.default;
         let differs = rules != self.forwarding.rules || previous.selectors != self.policies.selectors;

@@ -9,12 +9,12 @@ use super::holdings::{EndpointResources, Holdings, Resource, claimed_resource};
 use super::{IncrementalState, Records};
 use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
-use crate::types::name::EndpointName;
+use crate::types::name::{EndpointName, PolicyName};
 use crate::view::cluster::Cluster;
 use crate::view::edge::PortBlocks;
 use crate::view::fact::{Attachment, FactKind, Subject};
 use crate::view::workload::{Learned, Standby};
-use crate::view::{View, claims};
+use crate::view::{PolicyVersion, View, claims};
 
 /// Above this many affected endpoints, the domain is compiled in full. It must exceed the number that a large apply
 /// writes during a full compile, or each full compile would cause another.
@@ -25,10 +25,8 @@ const PART_MAX: usize = 16_384;
 pub struct Part {
     pub(super) names: BTreeSet<EndpointName>,
     pub(super) view: View,
-    /// Whether a policy has changed. Otherwise `view` has none, which saves decoding them.
-    pub(super) has_policies: bool,
-    /// Whether the backends of a load balancer have changed.
-    pub(super) has_balancers: bool,
+    /// The policies that `view` replaces or lacks because they are deleted.
+    pub(super) policies: BTreeSet<PolicyName>,
     pub(super) resources: BTreeMap<EndpointName, EndpointResources>,
 }
 
@@ -39,7 +37,7 @@ impl Part {
         &self.names
     }
 
-    /// The domain's view, restricted to the affected endpoints. It has policies only if one of them has changed.
+    /// The domain's view, restricted to the affected endpoints and to the changed policies and load balancers.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
@@ -84,12 +82,17 @@ impl IncrementalState {
             }
             balancers.extend(records.object(key));
         }
-        let has_balancers = !balancers.is_empty();
-        let has_policies = touched.iter().any(|key| &*key.kind == Kind::SecurityPolicy.as_str());
-        let others = Kind::ALL.into_iter().filter(|kind| {
-            !matches!(kind, Kind::Endpoint | Kind::LoadBalancer) && (has_policies || *kind != Kind::SecurityPolicy)
-        });
-        let inputs: Vec<&Intent> = others.flat_map(|kind| records.objects(kind.as_str())).collect();
+        let policies = self.policies_to_read(touched);
+        let inputs: Vec<&Intent> = Kind::ALL
+            .into_iter()
+            .filter(|kind| !matches!(kind, Kind::Endpoint | Kind::LoadBalancer | Kind::SecurityPolicy))
+            .flat_map(|kind| records.objects(kind.as_str()))
+            .chain(
+                policies
+                    .iter()
+                    .flat_map(|name| records.object(&Kind::SecurityPolicy.key(name))),
+            )
+            .collect();
         reach.add_next_hops();
         reach.add_chain_targets();
         reach.compute_closure()?;
@@ -99,22 +102,38 @@ impl IncrementalState {
             .keys()
             .flat_map(|name| records.object(&Kind::Endpoint.key(name)));
         let facts = about.iter().flat_map(|key| records.said(key));
-        let mut view = View::of(
+        let view = View::of(
             self.domain(),
             inputs.into_iter().chain(balancers).chain(endpoints),
             facts,
             cluster,
             verify,
         )?;
-        self.balancers.add_to(&mut view);
         let names = reach.visited.keys().cloned().collect();
         Some(Part {
             names,
             view,
-            has_policies,
-            has_balancers,
+            policies,
             resources: reach.visited,
         })
+    }
+
+    /// The changed policies. With any of them come the undecodable ones, whose errors only a view has.
+    fn policies_to_read(&self, touched: &BTreeSet<Key>) -> BTreeSet<PolicyName> {
+        let changed = touched.iter().filter_map(Kind::of_key);
+        let mut names = BTreeSet::from_iter(
+            changed
+                .filter(|(kind, _)| *kind == Kind::SecurityPolicy)
+                .map(|(_, name)| name),
+        );
+        if !names.is_empty() {
+            let undecodable = self
+                .decoded_policies
+                .iter()
+                .filter(|(_, it)| it.contains(&PolicyVersion::Unreadable));
+            names.extend(undecodable.map(|(name, _)| name.clone()));
+        }
+        names
     }
 }
 

@@ -74,19 +74,18 @@ impl Ruleset {
     /// Compiles the policies. If they exceed the limits, returns their size as the error.
     pub(crate) fn of(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Result<Self, Size> {
         let runs = runs(policies);
-        let mut size = Size::of(runs.iter().flat_map(|run| run.parts.iter().filter_map(Part::spec)));
+        let specs = runs.iter().flat_map(|run| &run.parts).map(Part::spec);
         // An undecodable version becomes one deny rule in each direction.
-        size.rules += 2 * runs
-            .iter()
-            .flat_map(|run| &run.parts)
-            .filter(|part| part.spec().is_none())
-            .count();
-        if !size.is_within(Size::MAX) {
-            return Err(size);
-        }
+        let rules = specs.clone().map(|it| it.map_or(2, count)).sum();
         let mut builder = Builder::default();
-        for run in &runs {
-            builder.run(run);
+        if rules <= Size::MAX.rules {
+            runs.iter().for_each(|run| builder.run(run));
+        }
+        if rules > Size::MAX.rules || builder.numbers.len() > Size::MAX.groups {
+            return Err(Size {
+                rules,
+                ..Size::of(specs.flatten())
+            });
         }
         Ok(builder.set)
     }
@@ -243,7 +242,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Returns the selector's group index, allocating one if needed. The earlier size check guarantees that it fits.
+    /// Returns the selector's group index, allocating one if needed.
     fn group(&mut self, selector: &'a Selector) -> Group {
         *self
             .numbers

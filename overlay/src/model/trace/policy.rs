@@ -42,7 +42,7 @@ impl Check {
     /// Whether all checks pass in another view of the domain. Returns `None` if that view lacks one of their endpoints.
     #[must_use]
     pub fn pass_in(checks: &[Self], view: &View) -> Option<bool> {
-        let (policies, rules) = policies::compile(view);
+        let (policies, rules) = policies::compile(view, &view.policies);
         let groups = |end: &Option<EndpointName>| match end {
             Some(name) => Some(policies.selectors.groups(&view.endpoints.get(name)?.spec.labels)),
             None => Some(BTreeSet::new()),
