@@ -16,7 +16,7 @@ use super::datapath::Datapath;
 use crate::bpf::attach::Hook;
 use crate::diff::edge::diff;
 use crate::error::Error;
-use crate::lower::edge::LocalEdge;
+use crate::lower::edge::{LocalEdge, LoweredEdge};
 use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
 use crate::monitor::nat_gc::{NatTables, SharedEdges};
@@ -27,7 +27,7 @@ use crate::table::registry::{Entry, Operation, Tables};
 
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
-    domains: BTreeMap<DomainName, Arc<LocalEdge>>,
+    domains: BTreeMap<DomainName, Arc<LoweredEdge>>,
     /// The same data, shared with NAT garbage collection.
     shared: SharedEdges,
     /// The interfaces of the host's routes. Until they are known, no hook is detached.
@@ -40,11 +40,11 @@ impl Datapath {
     /// Reprograms only a domain's load balancers.
     pub fn set_health(&mut self, domain: &DomainName, health: Health) -> Result<(), Error> {
         self.recover()?;
-        let Some(local) = self.edges.domains.get_mut(domain) else {
+        let Some(mut local) = self.edges.domains.get(domain).map(|it| it.local.clone()) else {
             return Ok(());
         };
-        Arc::make_mut(local).edge.health = health;
-        self.write_edge(domain).map(drop)
+        local.edge.health = health;
+        self.write_edge(domain, local).map(drop)
     }
 
     /// Replaces the live state of all gateways.
@@ -109,8 +109,7 @@ impl Datapath {
                 }
             })?;
         }
-        self.edges.domains.insert(domain.clone(), local.into());
-        let written = self.write_edge(domain);
+        let written = self.write_edge(domain, local);
         if empty {
             self.edges.domains.remove(domain);
         }
@@ -124,10 +123,13 @@ impl Datapath {
         written
     }
 
-    fn write_edge(&mut self, domain: &DomainName) -> Result<usize, Error> {
-        let local = &self.edges.domains[domain];
-        self.edges.shared.set(local);
-        let written = self.state.maps.write_edge(local, &mut self.state.installed);
+    fn write_edge(&mut self, domain: &DomainName, local: LocalEdge) -> Result<usize, Error> {
+        if self.edges.domains.get(domain).is_none_or(|it| it.local != local) {
+            self.edges.domains.insert(domain.clone(), local.lower().into());
+        }
+        let lowered = &self.edges.domains[domain];
+        self.edges.shared.set(lowered);
+        let written = self.state.maps.write_edge(lowered, &mut self.state.installed);
         self.state.needs_read_back |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));
         written
     }

@@ -85,7 +85,7 @@ impl MapWriter {
         let mut tables = lower(wanted, inputs);
         let edge = self
             .maps
-            .write_edge(&LocalEdge::new(wanted, &numbers, &tunnels), &mut self.installed)?;
+            .write_edge(&LocalEdge::new(wanted, &numbers, &tunnels).lower(), &mut self.installed)?;
         let operations = domain_operations(&self.installed, &mine, &mut tables);
         self.maps.apply(&operations, &mut self.installed)?;
         self.audit_rules.set(wanted);

@@ -26,7 +26,7 @@ pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
 
 /// A domain's gateways, floating IPs and load balancers, with this host's local IDs. They are cached, so that a health
 /// change can be applied without lowering the rest of the domain.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalEdge {
     pub(crate) edge: Edge,
     pub(crate) ids: DomainIds,
@@ -37,6 +37,14 @@ pub(crate) struct LocalEdge {
     zones: BTreeMap<NetworkName, u32>,
     /// The routers that have static routes to next hops.
     routers: Vec<Router>,
+}
+
+/// An edge with its map entries, which NAT garbage collection reads too.
+#[derive(Debug)]
+pub(crate) struct LoweredEdge {
+    pub(crate) local: LocalEdge,
+    pub(crate) tables: Tables,
+    pub(crate) pools: Pools,
 }
 
 impl LocalEdge {
@@ -59,7 +67,7 @@ impl LocalEdge {
         }
     }
 
-    pub(crate) fn lower(&self) -> (Tables, Pools) {
+    pub(crate) fn lower(self) -> LoweredEdge {
         let mut tables = Tables::default();
         for gateway in self.edge.gateways.values() {
             self.gateway(gateway, &mut tables);
@@ -75,7 +83,11 @@ impl LocalEdge {
         }
         self.search_hosts(&mut tables);
         let pools = self.services(&mut tables);
-        (tables, pools)
+        LoweredEdge {
+            local: self,
+            tables,
+            pools,
+        }
     }
 
     /// A network's conntrack zone, as in `Segment::zone`.

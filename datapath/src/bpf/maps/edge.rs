@@ -10,24 +10,24 @@ use crate::diff::edge::diff;
 use crate::diff::installed::Installed;
 use crate::diff::shares::{Growth, share};
 use crate::error::Error;
-use crate::lower::edge::{LocalEdge, Pools};
+use crate::lower::edge::{LoweredEdge, Pools};
 use crate::lower::maglev;
 use crate::table::registry::Tables;
 
 impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
-    pub(crate) fn write_edge(&mut self, edge: &LocalEdge, installed: &mut Installed) -> Result<usize, Error> {
-        if !edge.edge.is_empty() {
+    pub(crate) fn write_edge(&mut self, edge: &LoweredEdge, installed: &mut Installed) -> Result<usize, Error> {
+        if !edge.local.edge.is_empty() {
             self.resizable.allocate(Usage::Nat)?;
         }
-        let own = installed.tables().edge_of(edge.ids.domain);
-        let (mut wanted, mut pools) = edge.lower();
-        if wanted == own {
+        let own = installed.tables().edge_of(edge.local.ids.domain);
+        if edge.tables == own {
             return Ok(0);
         }
+        let (mut wanted, mut pools) = (edge.tables.clone(), edge.pools.clone());
         let mut present = installed.tables().pools();
         let pools_fit = self.restrict_pools(present.len(), &own, &mut wanted, &mut pools);
-        let mut operations = diff(&own, &wanted, [edge.ids.domain]);
+        let mut operations = diff(&own, &wanted, [edge.local.ids.domain]);
         let growth = Growth {
             all: installed.tables(),
             before: &own,

@@ -27,7 +27,7 @@ use super::conntrack_gc::seconds;
 use crate::bpf::resizable::ResizableMaps;
 use crate::bpf::service::{PortId, ServiceSender};
 use crate::error::Error;
-use crate::lower::edge::LocalEdge;
+use crate::lower::edge::LoweredEdge;
 use crate::sys::map_handle::MapHandle;
 
 pub(crate) const TCP: u32 = 6;
@@ -40,7 +40,7 @@ pub const NAT_LINGER: Duration = Duration::from_secs(60);
 pub type PortUse = BTreeMap<(u32, IpAddr), BTreeSet<SocketAddr>>;
 
 /// The gateway and load balancer configuration of each domain that has any, by local ID.
-type Edges = BTreeMap<u32, Arc<LocalEdge>>;
+type Edges = BTreeMap<u32, Arc<LoweredEdge>>;
 
 /// A shared handle to the programmed gateway and load balancer configuration.
 #[derive(Debug, Clone, Default)]
@@ -74,14 +74,15 @@ pub struct NatTables {
 }
 
 impl SharedEdges {
-    pub(crate) fn set(&self, local: &Arc<LocalEdge>) {
-        let (Programmed { edges, emptied }, domain) = (&mut *lock(&self.0), local.ids.domain);
-        if !local.edge.is_empty() {
-            edges.insert(domain, local.clone());
+    pub(crate) fn set(&self, lowered: &Arc<LoweredEdge>) {
+        let (Programmed { edges, emptied }, domain) = (&mut *lock(&self.0), lowered.local.ids.domain);
+        if !lowered.local.edge.is_empty() {
+            edges.insert(domain, lowered.clone());
             emptied.remove(&domain);
-        } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.edge.is_empty()) {
-            let edge = &mut Arc::make_mut(last).edge;
-            (edge.gateways, edge.balancers) = Default::default();
+        } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.local.edge.is_empty()) {
+            let mut local = last.local.clone();
+            (local.edge.gateways, local.edge.balancers) = Default::default();
+            *last = local.lower().into();
             emptied.insert(domain, Instant::now());
         }
     }
@@ -189,10 +190,11 @@ impl NatTables {
     }
 }
 
-/// Whether a change may have outdated a translation. Most do not: a domain gets a new `LocalEdge` for a port block too.
+/// Whether a change may have outdated a translation. Most do not: a domain gets a new `LoweredEdge` for a port block too.
 fn affects_translations(older: &Edges, newer: &Edges) -> bool {
-    let differs =
-        |(old, new): (&Arc<LocalEdge>, &Arc<LocalEdge>)| !Arc::ptr_eq(old, new) && Targets::of(old) != Targets::of(new);
+    let differs = |(old, new): (&Arc<LoweredEdge>, &Arc<LoweredEdge>)| {
+        !Arc::ptr_eq(old, new) && Targets::of(old) != Targets::of(new)
+    };
     !older.keys().eq(newer.keys()) || older.values().zip(newer.values()).any(differs)
 }
 

@@ -10,7 +10,7 @@ use datapath_common::nat::{
 use datapath_common::{Address, ConnectionKey, StationKey};
 
 use super::{TCP, zone_of};
-use crate::lower::edge::{LocalEdge, Pools, station_key};
+use crate::lower::edge::{LocalEdge, LoweredEdge, Pools, station_key};
 use crate::lower::routes;
 use crate::table::registry::Tables;
 use crate::table::tables::{address, ip};
@@ -43,16 +43,15 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) fn of(local: &LocalEdge) -> Self {
-        let (tables, pools) = local.lower();
+    pub(super) fn of(LoweredEdge { local, tables, pools }: &LoweredEdge) -> Self {
         let mut targets = Self {
             tables: Tables {
-                services: tables.services,
-                externals: tables.externals,
-                gateways: tables.gateways,
+                services: tables.services.clone(),
+                externals: tables.externals.clone(),
+                gateways: tables.gateways.clone(),
                 ..Tables::default()
             },
-            pools,
+            pools: pools.clone(),
             masquerades: local.masquerades(),
             idle: local.segments.is_empty() && !local.edge.is_empty(),
             remote: remote_addresses(local),
