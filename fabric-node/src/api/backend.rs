@@ -28,8 +28,8 @@ use super::types::{
     UserRequest, UserRevoked,
 };
 
-/// Domains that have changed. If only some of a domain's endpoints have, it comes with their names.
-pub type ChangedDomains = BTreeMap<Label, Option<BTreeSet<Label>>>;
+/// Domains that have changed. If only some of a domain's endpoints, policies or load balancers have, it comes with them.
+pub type ChangedDomains = BTreeMap<Label, Option<BTreeMap<Kind, BTreeSet<Label>>>>;
 
 /// The caller of a request. Its `Display` form is recorded as the author of writes.
 #[derive(Debug, Clone, PartialEq, Eq)]

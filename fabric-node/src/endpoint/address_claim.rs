@@ -67,7 +67,7 @@ pub(crate) async fn claim_missing(
 ) -> Result<(), ApiError> {
     let _guard = local.writes.lock().await;
     let here = local.membership.id();
-    let Some(view) = local.views.read(domain).view else {
+    let Some(view) = local.views.read_without_policies(domain) else {
         return Ok(());
     };
     let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());

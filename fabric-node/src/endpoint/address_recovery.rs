@@ -60,7 +60,7 @@ impl AddressRecovery {
             (self.changed(&applied), pending_endpoints(&applied))
         };
         for (domain, here) in changed {
-            let read = || local.views.read(&domain).view;
+            let read = || local.views.read_endpoints(&domain);
             if !quarantined.contains(&domain)
                 && let Ok(Some(view)) = catch_unwind(AssertUnwindSafe(read))
             {

@@ -131,7 +131,7 @@ pub(crate) async fn wait_until_independent_of(views: &ViewReader, node: NodeId) 
 }
 
 fn has_dependants(views: &ViewReader, domain: &DomainName, node: NodeId) -> bool {
-    let (scope, view) = (Scope::Domain(domain.clone()), views.read(domain).view);
+    let (scope, view) = (Scope::Domain(domain.clone()), views.read_endpoints(domain));
     view.iter().flat_map(|it| it.endpoints.values()).any(|endpoint| {
         let Some((host, _)) = endpoint.attachment.as_ref().filter(|(host, _)| *host != node) else {
             return false;

@@ -63,7 +63,7 @@ pub(super) struct AddressUse {
 
 impl AddressUse {
     pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
-        let (view, key) = (local.views.read(domain).view, Kind::Domain.key(domain));
+        let (view, key) = (local.views.read_endpoints(domain), Kind::Domain.key(domain));
         let is_there = local.membership.read(|replica| {
             let object = replica.intent(&Scope::Domain(domain.clone()), &key);
             object.is_some_and(|versions| versions.visible().body.is_some())

@@ -23,8 +23,8 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     if released.was_attached {
         return Ok(released);
     }
-    let seen = local.views.read(domain);
-    let endpoint = seen.view.as_ref().and_then(|view| view.endpoints.get(name));
+    let view = local.views.read_endpoints(domain);
+    let endpoint = view.as_ref().and_then(|view| view.endpoints.get(name));
     let endpoint = endpoint.ok_or_else(|| {
         let what = title(Kind::Endpoint, domain, name);
         ApiError::not_found(format!("there is no {what}, so it is attached nowhere"))

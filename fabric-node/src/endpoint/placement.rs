@@ -38,7 +38,9 @@ pub(super) fn view(local: &LocalEndpoints, domain: &Label, name: &Label, binding
             .and_then(|it| view.networks.get(&it.spec.network));
         network.is_some() && view.subnets_without_address(name).is_empty()
     };
-    let view = part.filter(is_enough).or_else(|| local.views.read(domain).view);
+    let view = part
+        .filter(is_enough)
+        .or_else(|| local.views.read_without_policies(domain));
     view.ok_or_else(|| domain_not_found(domain))
 }
 

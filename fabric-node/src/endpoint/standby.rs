@@ -32,7 +32,10 @@ pub(super) async fn prepare(
     };
     local.require_workload_facts()?;
     let guard = local.writes.lock().await;
-    let view = local.views.read(domain).view.ok_or_else(|| domain_not_found(domain))?;
+    let view = local
+        .views
+        .read_without_policies(domain)
+        .ok_or_else(|| domain_not_found(domain))?;
     let seen = placement::check(local, &view, name, &binding)?;
     match seen
         .attachment

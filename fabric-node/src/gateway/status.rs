@@ -134,7 +134,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
 
 fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option<()> {
     let domain: Label = objects.first()?.domain.parse().ok()?;
-    let view = context.views.read(&domain).view?;
+    let view = context.views.read_without_policies(&domain)?;
     let edge = overlay::compile::edge(&view, context.membership.id());
     let unreachable = context
         .reconcile

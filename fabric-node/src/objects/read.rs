@@ -66,7 +66,7 @@ pub(crate) fn list_named(
 fn concerns(kind: Kind, key: &Key) -> bool {
     match Kind::ALL.into_iter().find(|it| it.as_str() == &*key.kind) {
         Some(Kind::Domain | Kind::Network) => true,
-        Some(Kind::SecurityPolicy) => false,
+        Some(Kind::SecurityPolicy | Kind::LoadBalancer) => false,
         _ => kind == Kind::Endpoint,
     }
 }
@@ -80,7 +80,7 @@ pub(crate) async fn describe(
     programmed: bool,
 ) -> Result<Object, ApiError> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain).ok_or_else(|| domain_not_found(domain))?;
+    let view = reader.domain(domain, kind).ok_or_else(|| domain_not_found(domain))?;
     let found = reader.single(domain, &view, kind, name);
     let mut object = found.ok_or_else(|| object_not_found(kind, domain, name))?;
     if programmed {
@@ -95,14 +95,14 @@ pub(crate) async fn describe(
 /// The current state of one object, if it exists.
 pub(crate) fn find(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Option<Object> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain)?;
+    let view = reader.domain(domain, kind)?;
     reader.single(domain, &view, kind, name)
 }
 
 /// The current attachments of those `endpoints` that are attached.
 pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Label]) -> Vec<(Label, Attachment)> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain);
+    let view = reader.domain(domain, Kind::Endpoint);
     let of = |name: &&Label| {
         let (at, attachment) = view.as_ref()?.endpoints.get(*name)?.attachment.as_ref()?;
         Some(((*name).clone(), reader.attachment(*at, attachment)))
@@ -153,8 +153,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn domain(&self, name: &Label) -> Option<View> {
-        blocking(|| self.store.views.read(name).view)
+    /// The view that the status of one object of this kind needs.
+    fn domain(&self, name: &Label, kind: Kind) -> Option<View> {
+        blocking(|| match kind {
+            Kind::Network => self.store.views.read_without_policies(name),
+            _ => self.store.views.read_endpoints(name),
+        })
     }
 
     /// One object, with the status that is too costly for a list.

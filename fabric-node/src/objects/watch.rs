@@ -1,10 +1,13 @@
 //! Finds the domains whose objects a watch must read again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use membership::id::{Label, Scope};
+use membership::record::Key;
+use overlay::object::Kind;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
@@ -69,9 +72,7 @@ impl Follower {
     fn written(&mut self) -> ChangedDomains {
         self.context.membership.read(|replica| {
             let domains = self.cursor.advance(replica).filter_map(|(scope, keys)| match scope {
-                Scope::Domain(domain) => {
-                    Some((domain.clone(), keys.and_then(|it| it.iter().map(endpoint_of).collect())))
-                }
+                Scope::Domain(domain) => Some((domain.clone(), keys.as_ref().and_then(changed_objects))),
                 Scope::System => None,
             });
             domains.collect()
@@ -85,4 +86,15 @@ impl Follower {
         self.pass = newer.clone().map(|(_, it)| it.pass).max().unwrap_or(since);
         newer.map(|(domain, _)| domain.clone()).collect()
     }
+}
+
+/// The objects that these keys are about, or `None` if one of them may matter to many others.
+fn changed_objects(keys: &BTreeSet<Key>) -> Option<BTreeMap<Kind, BTreeSet<Label>>> {
+    let mut objects = BTreeMap::<_, BTreeSet<_>>::new();
+    for key in keys {
+        let object = Kind::of_key(key).filter(|(kind, _)| matches!(kind, Kind::SecurityPolicy | Kind::LoadBalancer));
+        let (kind, name) = object.or_else(|| Some((Kind::Endpoint, endpoint_of(key)?)))?;
+        objects.entry(kind).or_default().insert(name);
+    }
+    Some(objects)
 }

@@ -75,6 +75,18 @@ impl ViewReader {
         self.read_matching(domain, |_| true)
     }
 
+    /// The view without its policies, which suffices to allocate addresses.
+    pub(crate) fn read_without_policies(&self, domain: &DomainName) -> Option<View> {
+        self.read_matching(domain, |key| &*key.kind != Kind::SecurityPolicy.as_str())
+            .view
+    }
+
+    /// The view without its policies and load balancers, of which a domain may have thousands.
+    pub(crate) fn read_endpoints(&self, domain: &DomainName) -> Option<View> {
+        let omitted = [Kind::SecurityPolicy, Kind::LoadBalancer].map(Kind::as_str);
+        self.read_matching(domain, |key| !omitted.contains(&&*key.kind)).view
+    }
+
     /// Like [`Self::read`], but only from the records with these keys.
     pub(crate) fn read_matching(&self, domain: &DomainName, is_wanted: impl Fn(&Key) -> bool) -> DomainSnapshot {
         let (names, cluster, scope) = (

@@ -115,15 +115,13 @@ impl Watch {
             }
             let turn = self.turn.clone().acquire_owned().await.ok()?;
             let begun = Instant::now();
-            for (domain, endpoints) in &domains {
-                // What a change of some endpoints means for other objects follows with the next refresh.
-                for kind in self
-                    .kinds
-                    .clone()
-                    .into_iter()
-                    .filter(|it| endpoints.is_none() || *it == Kind::Endpoint)
-                {
-                    self.compare(domain, kind, endpoints.as_ref(), &mut lines).await.ok()?;
+            for (domain, objects) in &domains {
+                // What a change of some objects means for the others follows with the next refresh.
+                for kind in self.kinds.clone() {
+                    let names = objects.as_ref().and_then(|it| it.get(&kind));
+                    if objects.is_none() || names.is_some() {
+                        self.compare(domain, kind, names, &mut lines).await.ok()?;
+                    }
                 }
             }
             let took = begun.elapsed();
