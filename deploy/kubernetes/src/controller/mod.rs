@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep};
 
 use self::feedback::Feedback;
 use self::lease::Lease;
@@ -24,8 +24,6 @@ use crate::cluster::Cluster;
 use crate::domain::Id;
 use crate::fabric::{self, DEFAULT_API};
 
-/// The interval of the comparison with all of Fabric's objects.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(50);
 /// How long the daemon may be unavailable, as during its restart.
 const PATIENCE: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,15 +88,17 @@ async fn lead(client: kube::Client, daemon: fabric::Client, mut cluster: Cluster
     let (sender, mut receiver) = mpsc::channel(QUEUE_LENGTH);
     let watches = watch::start(&client, &daemon, &sender);
     let mut synchronizer = Synchronizer::new(daemon, Feedback::start(client));
-    let (mut unlisted, mut resync, mut messages) = (watches.len(), Instant::now(), Vec::new());
+    let (mut unlisted, mut messages) = (watches.len(), Vec::new());
     loop {
         tokio::select! {
+            biased;
             _ = receiver.recv_many(&mut messages, QUEUE_LENGTH) => {}
-            () = sleep_until(resync), if unlisted == 0 => {}
+            () = yield_now(), if unlisted == 0 && synchronizer.has_backlog() => {}
         }
         for message in messages.drain(..) {
             match message {
                 Message::Change(change) => cluster.apply(change),
+                Message::Listing(listing) => synchronizer.compare(&mut cluster, listing),
                 Message::Listed => unlisted -= 1,
                 Message::Failed(error) => return Err(error.into()),
             }
@@ -107,12 +107,9 @@ async fn lead(client: kube::Client, daemon: fabric::Client, mut cluster: Cluster
         if unlisted > 0 {
             continue;
         }
-        let (is_due, mut patience) = (resync <= Instant::now(), Patience::new());
-        while let Err(error) = synchronizer.run(&mut cluster, is_due).await {
+        let mut patience = Patience::new();
+        while let Err(error) = synchronizer.run(&mut cluster).await {
             patience.wait(error).await?;
-        }
-        if is_due {
-            resync = Instant::now() + RESYNC_INTERVAL;
         }
     }
 }

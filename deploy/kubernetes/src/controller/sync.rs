@@ -3,17 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::feedback::{Feedback, Reason};
+use super::watch::Listing;
 use crate::cluster::{Change, Cluster, Source};
 use crate::domain::{Id, LOAD_BALANCER, Stored};
-use crate::fabric::{self, Error, Event, Refusal};
+use crate::fabric::{self, Error, Refusal};
 use crate::pool;
 use crate::render::{Object, Renderer, policy};
 
 /// An apply that exceeds one of Fabric's atomic batches would deny the domain's traffic while it is written.
 const BATCH_OBJECTS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
+/// How many sources of the backlog a run renders. A change waits for at most that many.
+const BACKLOG_STEP: usize = 128;
 
 /// One of the controller's objects in Fabric.
 #[derive(Debug)]
@@ -21,6 +25,8 @@ struct Installed {
     version: Value,
     /// As it was rendered; null if another run or another client has written it.
     spec: Value,
+    /// When this controller wrote it.
+    written: Option<Instant>,
 }
 
 /// The objects of one source that must be applied together.
@@ -37,6 +43,8 @@ pub(super) struct Synchronizer {
     wanted: BTreeMap<Source, Vec<Id>>,
     /// Installed objects that may no longer be wanted.
     obsolete: BTreeSet<Id>,
+    /// The sources that have not been rendered since the last listing.
+    backlog: BTreeSet<Source>,
 }
 
 impl Synchronizer {
@@ -47,14 +55,18 @@ impl Synchronizer {
             installed: BTreeMap::new(),
             wanted: BTreeMap::new(),
             obsolete: BTreeSet::new(),
+            backlog: BTreeSet::new(),
         }
     }
 
-    /// Applies the outdated sources, or with `resync` all. After an error, they are still outdated.
-    pub(super) async fn run(&mut self, cluster: &mut Cluster, resync: bool) -> Result<(), Error> {
-        if resync {
-            self.read_installed(cluster).await?;
-        }
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Applies the outdated sources and a part of the backlog. After an error, they are still outdated.
+    pub(super) async fn run(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
+        let step = std::iter::from_fn(|| self.backlog.pop_first()).take(BACKLOG_STEP);
+        cluster.outdated.extend(step);
         if cluster.outdated.iter().any(|it| matches!(it, Source::Service(_))) {
             pool::assign(cluster);
         }
@@ -72,39 +84,20 @@ impl Synchronizer {
         Ok(())
     }
 
-    /// Forgets the content of the objects that others have changed, and outdates all sources.
-    async fn read_installed(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
-        let mut watch = self
-            .daemon
-            .watch("kinds=endpoints,securitypolicies,loadbalancers&seconds=0")
-            .await?;
-        let mut events = Vec::new();
-        while !matches!(events.last(), Some(Event::Synced)) {
-            events.extend(
-                watch
-                    .next()
-                    .await?
-                    .ok_or(Error::Unavailable("its list of objects ended early".into()))?,
-            );
-        }
-        let stored = events.into_iter().filter_map(|it| {
-            if let Event::Added { object } = it {
-                Some(object)
-            } else {
-                None
-            }
-        });
-        let (own, others): (Vec<Stored>, Vec<Stored>) = stored.partition(Stored::is_rendered);
-        let mut previous = std::mem::take(&mut self.installed);
-        for Stored { id, version, .. } in own {
-            let spec = previous
-                .remove(&id)
-                .filter(|it| it.version == version)
-                .map(|it| it.spec)
-                .unwrap_or_default();
-            self.obsolete.insert(id.clone());
-            self.installed.insert(id, Installed { version, spec });
-        }
+    /// Forgets the content of the objects that others have changed, and adds all sources to the backlog.
+    pub(super) fn compare(&mut self, cluster: &mut Cluster, listing: Listing) {
+        let (own, others): (Vec<Stored>, Vec<Stored>) = listing.objects.into_iter().partition(Stored::is_rendered);
+        let mut versions = BTreeMap::from_iter(own.into_iter().map(|it| (it.id, it.version)));
+        self.installed
+            .retain(|id, it| it.written >= Some(listing.began) || versions.get(id) == Some(&it.version));
+        versions.retain(|id, _| !self.installed.contains_key(id));
+        self.installed.extend(versions.into_iter().map(|(id, version)| {
+            let (spec, written) = (Value::Null, None);
+            (id, Installed { version, spec, written })
+        }));
+        let wanted = BTreeSet::from_iter(self.wanted.values().flatten());
+        self.obsolete
+            .extend(self.installed.keys().filter(|it| !wanted.contains(it)).cloned());
         let mut balancers = BTreeMap::from_iter(cluster.domain.all(LOAD_BALANCER).map(|it| (it.id.clone(), None)));
         balancers.extend(
             others
@@ -115,9 +108,11 @@ impl Synchronizer {
         balancers
             .into_iter()
             .for_each(|(id, object)| cluster.apply(Change::Fabric(id, object)));
+        let urgent = std::mem::take(&mut cluster.outdated);
         cluster.outdate_all();
+        self.backlog = &cluster.outdated - &urgent;
+        cluster.outdated = urgent;
         self.feedback.expire();
-        Ok(())
     }
 
     fn render(&mut self, cluster: &Cluster) -> Vec<Write> {
@@ -192,8 +187,9 @@ impl Synchronizer {
     fn record(&mut self, objects: &[&Object], versions: Vec<Value>) {
         tracing::debug!(objects = objects.len(), "applied");
         for (object, version) in objects.iter().zip(versions).filter(|(it, _)| it.version.is_none()) {
-            let spec = object.spec.clone();
-            self.installed.insert(object.id.clone(), Installed { version, spec });
+            let (spec, written) = (object.spec.clone(), Some(Instant::now()));
+            self.installed
+                .insert(object.id.clone(), Installed { version, spec, written });
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use kube::api::ObjectMeta;
@@ -10,15 +11,27 @@ use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::Sender;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 use super::Patience;
 use crate::cluster::{Change, Update};
-use crate::domain::Id;
+use crate::domain::{Id, Stored};
 use crate::fabric::{self, Event};
+
+/// The interval of the comparison with all of Fabric's objects.
+const LISTING_INTERVAL: Duration = Duration::from_secs(50);
+
+/// All of Fabric's objects of the kinds that the controller writes.
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) began: Instant,
+    pub(super) objects: Vec<Stored>,
+}
 
 #[derive(Debug)]
 pub(super) enum Message {
     Change(Change),
+    Listing(Listing),
     /// A watch has sent all existing objects. Each watch sends this once.
     Listed,
     Failed(fabric::Error),
@@ -34,6 +47,7 @@ pub(super) fn start(client: &kube::Client, daemon: &fabric::Client, sender: &Sen
     tasks.spawn(kubernetes(client.clone(), sender.clone(), Change::Service));
     tasks.spawn(kubernetes(client.clone(), sender.clone(), Change::Slice));
     tasks.spawn(domain(daemon.clone(), sender.clone()));
+    tasks.spawn(listings(daemon.clone(), sender.clone()));
     tasks
 }
 
@@ -86,8 +100,8 @@ where
     }
 }
 
-/// Load balancers and policies are left to the periodic comparison: each of the controller's own writes would make the
-/// daemon list them all.
+/// Load balancers and policies are left to `listings`: while the domain changes, a watch makes the daemon read all its
+/// objects every few seconds.
 async fn domain(daemon: fabric::Client, sender: Sender<Message>) -> Option<()> {
     let (mut known, mut is_listed, mut patience) = (BTreeSet::<Id>::new(), false, Patience::new());
     loop {
@@ -133,4 +147,41 @@ async fn domain(daemon: fabric::Client, sender: Sender<Message>) -> Option<()> {
             return sender.send(Message::Failed(error)).await.ok();
         }
     }
+}
+
+async fn listings(daemon: fabric::Client, sender: Sender<Message>) -> Option<()> {
+    let mut listed = Some(Message::Listed);
+    loop {
+        let mut patience = Patience::new();
+        let listing = loop {
+            let error = match list(&daemon).await {
+                Ok(listing) => break listing,
+                Err(error) => error,
+            };
+            if let Err(error) = patience.wait(error).await {
+                return sender.send(Message::Failed(error)).await.ok();
+            }
+        };
+        for message in [Message::Listing(listing)].into_iter().chain(listed.take()) {
+            sender.send(message).await.ok()?;
+        }
+        sleep(LISTING_INTERVAL).await;
+    }
+}
+
+async fn list(daemon: &fabric::Client) -> Result<Listing, fabric::Error> {
+    let (began, mut objects) = (Instant::now(), Vec::new());
+    let mut watch = daemon
+        .watch("kinds=endpoints,securitypolicies,loadbalancers&seconds=0")
+        .await?;
+    while let Some(events) = watch.next().await? {
+        for event in events {
+            match event {
+                Event::Added { object } => objects.push(object),
+                Event::Deleted(_) => {}
+                Event::Synced => return Ok(Listing { began, objects }),
+            }
+        }
+    }
+    Err(fabric::Error::Unavailable("its list of objects ended early".into()))
 }
