@@ -55,6 +55,7 @@ stage_kubernetes() {
     [[ -x $bin/fabric-kube ]] || { say "warning: the package lacks fabric-kube, which is not in '$bin'" && return; }
     install -t "$tree/bin" "$bin/fabric-kube"
     ln -s ../../bin/fabric-kube "$tree/lib/cni"
+    "$bin/fabric-kube" man | gzip -9n >"$tree/share/man/man8/fabric-kube.8.gz"
 }
 
 # Builds from a copy, because setuptools writes into the source directory.

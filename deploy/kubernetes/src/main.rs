@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 use fabric_kube::{cni, controller};
 use tracing_subscriber::EnvFilter;
 
@@ -11,6 +11,13 @@ use tracing_subscriber::EnvFilter;
 async fn main() -> ExitCode {
     if let Ok(command) = std::env::var("CNI_COMMAND") {
         return cni::run(&command).await;
+    }
+    // For deploy/package.sh.
+    if std::env::args_os().skip(1).eq(["man"]) {
+        let page = clap_mangen::Man::new(controller::Options::command()).section("8");
+        return page
+            .render(&mut std::io::stdout())
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let options = controller::Options::parse();
     tracing_subscriber::fmt()
