@@ -10,8 +10,8 @@ readonly KUBERNETES_GOALS=(
     'readiness_p99_ms <= 200 the same at the 99th percentile, ms'
     'services - - Services of the large cluster, with 2 policies for every 5'
     'sync_s <= 10 start of a controller until all are synchronised, s'
-    'large_policy_p99_ms - - NetworkPolicy change in the large cluster, 99th percentile, ms'
-    'large_readiness_p99_ms - - readiness change in the large cluster, 99th percentile, ms'
+    'large_policy_p99_ms <= 200 NetworkPolicy change in the large cluster, 99th percentile, ms'
+    'large_readiness_p99_ms <= 200 readiness change in the large cluster, 99th percentile, ms'
 )
 
 kubernetes_usage() {
