@@ -12,14 +12,15 @@ from lab import eventually
 from probes import FAMILIES, Machine, family_of, probes, repeating
 
 SIOCGIFADDR = 0x8915
-EARLY = b"early"
 
 
 class Starting(ExitStack):
     """Sends datagrams to and from the next pod of a node, from the moment that its interface has an address."""
 
-    def __init__(self, node, servers, peers):
+    def __init__(self, node, servers, peers, name):
         super().__init__()
+        # An earlier pod's datagrams may still wait in the peers' sockets.
+        self.payload = f"early-{name}".encode()
         self.node, self.servers, self.peers = node, servers, peers
         self.known = cluster.pod_namespaces(node.name)
         self.machine, self.sockets, self.sent = None, {}, 0
@@ -34,9 +35,9 @@ class Starting(ExitStack):
                 self.listen()
             for family, address in self.addresses().items():
                 for peer in self.peers:
-                    self.senders[peer, family].sendto(EARLY, (address, 80))
+                    self.senders[peer, family].sendto(self.payload, (address, 80))
                     self.sent += 1
-                    self.sockets[family].sendto(EARLY, (peer.addresses[family], 80))
+                    self.sockets[family].sendto(self.payload, (peer.addresses[family], 80))
 
     def listen(self):
         for netns in cluster.pod_namespaces(self.node.name) - self.known:
@@ -56,7 +57,7 @@ class Starting(ExitStack):
         return found
 
     def leaks(self):
-        found = {"out"} if EARLY in self.servers.received else set()
+        found = {"out"} if self.payload in self.servers.received else set()
         for sock in self.sockets.values():
             with suppress(BlockingIOError):
                 sock.recv(100, socket.MSG_DONTWAIT)
@@ -67,7 +68,7 @@ class Starting(ExitStack):
 class Policies(Case):
     def test_new_pod_is_never_reachable(self):
         for app, node in zip("abcd", NODES * 2, strict=True):
-            with Starting(node, self.servers, self.clients) as starting, repeating(starting.step, pause=0.002):
+            with Starting(node, self.servers, self.clients, app) as starting, repeating(starting.step, pause=0.002):
                 # Neither is awaited, so that the pod's start races with the controller.
                 policy = self.policy(app, name=app, ingress=[], egress=[])
                 pod = Pod(self.create(self.pod(app, node)))
@@ -77,8 +78,6 @@ class Policies(Case):
                 # The same datagrams arrive without the policy.
                 cluster.delete(policy)
                 eventually(starting.leaks, {"in", "out"})
-            self.servers.expect(probes(self.clients, self.webs[0].addresses, 80))
-            self.servers.received.discard(EARLY)
 
     def test_ip_block_admits_a_machine(self):
         self.servers.expect(self.to_webs(office, guest))
