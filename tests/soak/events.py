@@ -109,6 +109,8 @@ class Events:
             )
             served += guest.addresses
             self.recorder.excuse(partial(is_lost_in_cutover, guest, served, cutover - MARGIN, known + MARGIN))
+            if guest.role == "web":
+                await self.excuse_health_checks([guest])
         # This event permits `policy` drops anyway.
         await self.load.expect_rejection(tenant.client, tenant.outside.addresses)
 
