@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::netns::output;
+use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, progress, step, tiered};
 
 use super::connections::{Connections, during};
@@ -31,7 +32,7 @@ fn failures(world: &World) -> Result<()> {
     for _ in 0..tiered(1, 5) {
         load.drain()?;
         load.event("the external link is cut", "fab2", || link("down"))?;
-        load.event("the external link returns", "fab1", || link("up"))?;
+        load.blocked_port()?;
         load.stopped_daemon(link)?;
         load.partitions()?;
         load.power_cycle()?;
@@ -46,9 +47,8 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// UDP flows without retransmission show that no packet is lost.
-    fn drain(&self) -> Result<()> {
-        self.wait_for_active("fab1")?;
+    /// UDP flows without retransmission show that no packet is lost during an action.
+    fn without_loss(&self, action: impl FnOnce() -> Result<()>) -> Result<()> {
         let mut flows = Vec::new();
         for site in &self.sites {
             for ip in REMOTE {
@@ -58,8 +58,13 @@ impl Load<'_> {
             }
         }
         let probe = || flows.iter().try_for_each(|flow| query(flow).map(drop));
+        during(Duration::from_millis(2), probe, action)
+    }
+
+    fn drain(&self) -> Result<()> {
+        self.wait_for_active("fab1")?;
         for (command, active, state) in [("drain", "fab2", "drained"), ("undrain", "fab1", "ready")] {
-            during(Duration::from_millis(2), probe, || {
+            self.without_loss(|| {
                 self.event(command, active, || {
                     self.world.lab.ctl("fab3", &["node", command, "fab1"])
                 })?;
@@ -68,6 +73,22 @@ impl Load<'_> {
             .context(command)?;
         }
         Ok(())
+    }
+
+    /// The carrier returns before the switch port forwards, as with spanning tree or LACP.
+    fn blocked_port(&self) -> Result<()> {
+        let port = |settings| self.world.upstream.ip(&format!("link set fab1 {settings}"));
+        self.without_loss(|| {
+            port("nomaster up")?;
+            eventually("fab1 misses its next hops", || {
+                contains(
+                    &self.sites[0].ctl("fab1", "describe gateway out")?,
+                    &["does not answer"],
+                )
+            })
+        })
+        .context("the switch port is blocked")?;
+        self.event("the switch port forwards", "fab1", || port("master br0").map(drop))
     }
 
     /// A node without a daemon keeps answering probes from its datapath, even after its external link fails.

@@ -45,11 +45,13 @@ impl GatewayNode {
             .clone()
             .err()
             .map(|why| format!("interface {} {why}", wanted.interface));
+        let replies = self.segment.as_ref().map(Segment::replies).unwrap_or_default();
         let (Ok(mtu), Some(segment)) = (mtu, &self.segment) else {
+            // The carrier returns before the switch port forwards, so only new replies may make the node ready again.
+            self.hops.clear();
             return Readiness::default();
         };
         let mut families = BTreeSet::new();
-        let replies = segment.replies();
         self.learned = segment.requesters();
         self.learned.extend(&replies);
         for address in &wanted.next_hops {
