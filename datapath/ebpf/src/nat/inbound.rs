@@ -202,7 +202,7 @@ fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
         search::forget_backend(walk);
         balance::choose_sticky(walk, service).inspect_err(|_| answer::refuse(walk))?;
     } else if frame_kind(walk) == FRAME_DIRECT {
-        let chosen = chosen_address(walk).ok_or(Reason::NoBackend)?;
+        let chosen = chosen_address(walk).ok_or(Reason::NotHere)?;
         copy(&mut walk.nat.leaves.destination, chosen);
     } else {
         return Err(Reason::NoTranslation);

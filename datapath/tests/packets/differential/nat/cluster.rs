@@ -6,8 +6,8 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{HashMap, MapData};
 use datapath::{Config, Interface, MapWriter};
 use datapath_common::gateway::{HOST_ROUTE_NODE, HostRoute, Uplink};
-use datapath_common::nat::{Choice, Translation};
-use datapath_common::{Connection, ConnectionKey, FLOW_ENCAPSULATE, Peer, Port, Reason, RouteKey, Settings};
+use datapath_common::nat::{Choice, NatKey, Translation};
+use datapath_common::{Address, Connection, ConnectionKey, FLOW_ENCAPSULATE, Peer, Port, Reason, RouteKey, Settings};
 use overlay::forwarding::Forwarding;
 use overlay::model::nat::{Dropped, Flow, Party, Ports};
 
@@ -124,6 +124,11 @@ impl Cluster {
             harness.clear_map::<ConnectionKey, Choice>("CHOICES");
             harness.clear_flows();
         }
+    }
+
+    /// The backends leave the second host, and the gateway node has yet to learn of it.
+    pub(super) fn remove_remote_backends(&mut self) {
+        self.hosts[1].0.clear_map::<NatKey, Address>("BACKENDS");
     }
 
     pub(super) fn remembered_choices(&mut self) -> usize {

@@ -159,12 +159,7 @@ fn port_of_a_half_closed_connection_to_a_load_balancer_is_kept() {
 fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
     let Some(mut cluster) = Cluster::load() else { return };
     cluster.reset("nat", true);
-    let flows = (40_000..40_020).map(|port| Flow {
-        party: None,
-        protocol: 6,
-        source: ([198, 51, 100, 7], port).into(),
-        destination: (external(0, SERVICE)[0], 80).into(),
-    });
+    let flows = (40_000..40_020).map(to_external_service);
     let mut send = |flow: &Flow, shape| cluster.send(flow, shape).map(|it| parse(it.party, &it.packet));
     // A connection counts as lost when its retransmission finds no backend either.
     for _ in 0..SEARCH_FAILURES {
@@ -175,6 +170,16 @@ fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
         let received = send(&sent, Shape::Syn).unwrap();
         assert_eq!(send(&sent, Shape::Data), Ok(received));
     }
+}
+
+/// The load balancer still has backends, so `no_backend` would mislead.
+#[test]
+fn packet_for_a_backend_that_has_left_counts_as_not_here() {
+    let Some(mut cluster) = Cluster::load() else { return };
+    cluster.reset("nat", true);
+    cluster.remove_remote_backends();
+    let drops = (40_000..40_020).filter_map(|port| cluster.send(&to_external_service(port), Shape::Syn).err());
+    assert_eq!(BTreeSet::from_iter(drops), BTreeSet::from(["not_here"]));
 }
 
 impl Run<'_> {
@@ -229,6 +234,15 @@ impl Run<'_> {
 }
 
 /// A TCP connection from an endpoint that is not on the gateway node.
+fn to_external_service(port: u16) -> Flow {
+    Flow {
+        party: None,
+        protocol: 6,
+        source: ([198, 51, 100, 7], port).into(),
+        destination: (external(0, SERVICE)[0], 80).into(),
+    }
+}
+
 fn outbound(cluster: &Cluster, port: u16) -> Flow {
     let (plan, _) = &cluster.domains[0];
     Flow {
