@@ -20,6 +20,8 @@ start_routing() {
         # Only root can enter the lab's folder, and FRR insists on the group frrvty.
         options=(-u root -g frrvty -P 0 -f /dev/null --vty_socket "$dir" -z "$dir/zserv.api" -i "$dir/$program.pid" --log stdout)
         [[ $program != bfdd ]] || options+=(--bfdctl "$dir/bfdd.sock")
+        # By default zebra changes an IPv6 route by deleting and adding it, and the router drops the packets in between.
+        [[ $1/$program != router/zebra ]] || options+=(--v6-rr-semantics)
         start_routing_process "$1" "$program.vty" "/usr/lib/frr/$program" "${options[@]}"
     done
     touch "$dir/vtysh.conf"
