@@ -31,6 +31,7 @@ pub(crate) fn main() -> ExitCode {
         step("alternative_command_spellings_work", commands::spellings),
         step("watch_prints_changes", commands::watch),
         step("a_watch_streams_the_changes_of_the_users_domains", watch::stream),
+        step("a_watch_follows_one_policy_or_load_balancer", watch::single_objects),
         step("owners_share_a_domain_and_prune_only_their_own", owners::share),
         step("an_export_applies_unchanged", commands::export),
         step("an_unmatched_selector_warns", commands::selector),
