@@ -156,6 +156,8 @@ class Migration(Case):
         super().setUp()
         network = self.network("10.0.0.0/24")
         self.peer, self.moving = self.boot(network, "fab3"), self.boot(network, "fab1")
+        # Nova waits for this event before the guest runs, and so before it can migrate.
+        eventually(lambda: lab.nova_events(self.moving.port), [PLUGGED])
         self.port_id = self.moving.port["id"]
         self.bindings = f"/ports/{self.port_id}/bindings"
         self.assert_reaches(self.moving, self.peer, self.peer.v4)
@@ -182,8 +184,9 @@ class Migration(Case):
         self.await_binding("fab1", "fab2")
         admin().update("port", self.moving.port, **{"binding:profile": {"migrating_to": "fab2.example.org"}})
         self.moving.plug("fab2")
-        # Nova may wait for this event before it starts to copy the guest.
-        eventually(lambda: lab.nova_events(self.moving.port), [PLUGGED, UNPLUGGED, PLUGGED])
+        # Nova may wait for PLUGGED before it starts to copy the guest. The API worker sends UNPLUGGED, and each
+        # process of Neutron batches its own events, so their order varies.
+        eventually(lambda: sorted(lab.nova_events(self.moving.port)[1:]), [PLUGGED, UNPLUGGED])
         self.assert_runs_on("fab1")
         self.assertEqual(self.endpoint()["status"]["attachment"]["counter"], 1)
 
