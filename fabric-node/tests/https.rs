@@ -8,7 +8,7 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +23,11 @@ use membership::identity::NodeKey;
 use membership::pki::{Authority, LEAF_LIFETIME, Roots, tls, to_pem};
 use mock_backend::{MockBackend, now};
 use rustls::ClientConfig;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
@@ -360,11 +362,7 @@ async fn client_without_certificate_or_tls_is_refused() {
 struct NoCertificate;
 
 impl rustls::client::ResolvesClientCert for NoCertificate {
-    fn resolve(
-        &self,
-        _roots: &[&[u8]],
-        _schemes: &[rustls::SignatureScheme],
-    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
+    fn resolve(&self, _roots: &[&[u8]], _schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         None
     }
 
@@ -428,8 +426,51 @@ async fn refused_connection_error_explains_how_to_start_daemon() {
     assert!(done.err.contains("systemctl start fabric-node"), "{done:?}");
 }
 
-/// Clients open connections and send nothing, or half a request. The clock is paused only while the test waits for a
-/// timeout.
+/// A certificate resolver that occupies its thread until it is released, like the signatures of many handshakes.
+#[derive(Debug)]
+struct BusyResolver {
+    inner: Arc<dyn ResolvesServerCert>,
+    entered: Notify,
+    is_released: Mutex<bool>,
+    release: Condvar,
+}
+
+impl ResolvesServerCert for BusyResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.entered.notify_one();
+        let is_released = self.is_released.lock().ok()?;
+        let waited = self.release.wait_timeout_while(is_released, DEADLINE / 3, |it| !*it);
+        waited.ok()?.0.then(|| self.inner.resolve(hello))?
+    }
+}
+
+/// The test's runtime has one thread, which stands for the daemon's workers.
+#[tokio::test]
+async fn handshakes_do_not_hold_up_other_tasks() {
+    let cluster = Cluster::new(1);
+    let node = Node::start(&cluster).await;
+    let resolver = Arc::new(BusyResolver {
+        inner: node.credentials.borrow().tls.cert_resolver.clone(),
+        entered: Notify::new(),
+        is_released: Mutex::new(false),
+        release: Condvar::new(),
+    });
+    node.credentials
+        .send_modify(|it| Arc::make_mut(&mut it.tls).cert_resolver = resolver.clone());
+    let meanwhile = async {
+        resolver.entered.notified().await;
+        let local = node.local("peers").await;
+        *resolver.is_released.lock().expect("lock is not poisoned") = true;
+        resolver.release.notify_all();
+        local
+    };
+    let (remote, local) = tokio::join!(node.raw(client(&cluster.user(now()), &cluster), &cluster), meanwhile);
+    assert_eq!(local.code, 0, "{local:?}");
+    let answer = remote.expect("the local request finishes during the handshake");
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+}
+
+/// Clients open connections and send nothing, or half a request.
 #[tokio::test]
 async fn stalled_handshakes_and_requests_time_out() {
     let cluster = Cluster::new(1);
@@ -441,11 +482,9 @@ async fn stalled_handshakes_and_requests_time_out() {
     let mut beyond = TcpStream::connect(node.address).await.expect("connected");
     assert_closed(&mut beyond, "a handshake beyond the per-client limit").await;
     node.wait_for_counter("api_refused_busy", 1).await;
-    tokio::time::pause();
     for mut stream in silent {
-        assert_closed(&mut stream, "a stalled handshake").await;
+        assert_times_out(&mut stream, "a stalled handshake").await;
     }
-    tokio::time::resume();
     node.wait_for_counter("api_refused_slow", 16).await;
 
     for head in ["", "GET /v1/status HTTP/1.1\r\nhost"] {
@@ -457,13 +496,23 @@ async fn stalled_handshakes_and_requests_time_out() {
             .await
             .expect("a handshake");
         stream.write_all(head.as_bytes()).await.expect("sent");
-        tokio::time::pause();
-        assert_closed(&mut stream, "half a request").await;
-        tokio::time::resume();
+        assert_times_out(&mut stream, "half a request").await;
     }
     let file = node.identity("alice.pem", &cluster.user(now()), &cluster);
     let done = node.remote(&file, "peers").await;
     assert_eq!(done.code, 0, "{done:?}");
+}
+
+/// Asserts that the server closes the connection after its timeout, which the clock skips.
+async fn assert_times_out(stream: &mut (impl AsyncRead + Unpin), what: &str) {
+    // Lets the server start its timer. If it has not, the timeout passes in real time.
+    let early = tokio::time::timeout(Duration::from_millis(200), stream.read_to_end(&mut Vec::new())).await;
+    if early.is_err() {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(10)).await;
+        tokio::time::resume();
+        assert_closed(stream, what).await;
+    }
 }
 
 /// Asserts that the server closes the connection, either cleanly or with an error.

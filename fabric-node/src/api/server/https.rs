@@ -16,10 +16,13 @@ use membership::pki::{PkiError, Roots};
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::{LocalSet, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
 
 use super::connections::{Connections, accept_with_retry};
 use super::handshakes::{Handshake, Handshakes};
@@ -73,21 +76,21 @@ pub async fn serve(
         non_users: Connections::new(Router::new().fallback(not_a_user), NON_USER_CONNECTIONS_MAX),
         refusals,
     });
-    let half_open = Arc::new(Handshakes::default());
-    let accept = async {
-        loop {
-            let (stream, from) = accept_with_retry(|| listener.accept()).await;
-            match half_open.try_start(from.ip()) {
-                Some(handshake) => drop(tokio::spawn(acceptor.clone().admit(stream, from, handshake))),
-                None => acceptor
-                    .refusals
-                    .record(Reason::Busy, from, "too many handshakes at once"),
-            }
+    // Handshakes have a thread of their own. On the runtime's workers, a burst of them would delay every step of the
+    // reconciler, of gossip and of gateway failover.
+    let stopped = CancellationToken::new();
+    let stop_accepting = stopped.clone().drop_guard();
+    let accept = stopped.run_until_cancelled_owned(acceptor.clone().accept(listener));
+    let mut thread = spawn_blocking(|| Handle::current().block_on(LocalSet::new().run_until(accept)));
+    let ended = tokio::select! {
+        ended = &mut thread => ended,
+        () = stop => {
+            drop(stop_accepting);
+            thread.await
         }
     };
-    tokio::select! {
-        () = stop => {}
-        () = accept => {}
+    if let Err(error) = ended {
+        tracing::error!(%error, "the API stopped accepting TLS connections");
     }
     tokio::join!(acceptor.users.shut_down(), acceptor.non_users.shut_down());
 }
@@ -103,6 +106,18 @@ struct Acceptor {
 }
 
 impl Acceptor {
+    /// Accepts connections forever. It must run in a [`LocalSet`].
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        let half_open = Arc::new(Handshakes::default());
+        loop {
+            let (stream, from) = accept_with_retry(|| listener.accept()).await;
+            match half_open.try_start(from.ip()) {
+                Some(handshake) => drop(spawn_local(self.clone().admit(stream, from, handshake))),
+                None => self.refusals.record(Reason::Busy, from, "too many handshakes at once"),
+            }
+        }
+    }
+
     async fn admit(self: Arc<Self>, stream: TcpStream, from: SocketAddr, handshake: Handshake) {
         let Credentials { tls, roots } = self.credentials.borrow().clone();
         let accepting = TlsAcceptor::from(tls).accept(stream).into_fallible();
