@@ -3,6 +3,7 @@
 //! Other tasks read the applied state through [`Handle`].
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -59,6 +60,8 @@ const QUERY_QUEUE_LEN: usize = 64;
 const CONCURRENT_CHECKS_MAX: usize = 8;
 /// Minimum time between two compilations for changed EVPN routes.
 const EVPN_INTERVAL: Duration = Duration::from_millis(200);
+/// Work that takes longer than this is logged, because all other changes wait for it.
+const SLOW_WORK: Duration = Duration::from_secs(2);
 const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The task that keeps the datapath in sync with the replica.
@@ -168,10 +171,12 @@ impl Reconciler {
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                Some(question) = self.queries.recv() => self.handle_query(question).await,
-                () = sleep_until(next) => self.run_next_job().await,
+                Some(question) = self.queries.recv() => warn_if_slow(&"query", self.handle_query(question)).await,
+                () = sleep_until(next) => if let Some(job) = self.queue.take(Instant::now()) {
+                    warn_if_slow(&job, self.run_job(job.clone())).await;
+                },
                 () = self.datapath.events_pending() => {
-                    if self.datapath.handle_events().await {
+                    if warn_if_slow(&"kernel events", self.datapath.handle_events()).await {
                         self.mark_installed();
                     }
                 }
@@ -280,11 +285,7 @@ impl Reconciler {
         }
     }
 
-    /// Runs one job that is due.
-    async fn run_next_job(&mut self) {
-        let Some(job) = self.queue.take(Instant::now()) else {
-            return;
-        };
+    async fn run_job(&mut self, job: Job) {
         let result = match &job {
             Job::Vtep => self.publish_vtep().await,
             Job::Cutover => self.cut_over(),
@@ -352,6 +353,16 @@ impl Reconciler {
             }
         });
     }
+}
+
+async fn warn_if_slow<T>(job: &(impl Debug + Sync), work: impl Future<Output = T>) -> T {
+    let started = Instant::now();
+    let result = work.await;
+    let took = started.elapsed();
+    if took > SLOW_WORK {
+        tracing::warn!(?job, ?took, "a slow job delayed updates of the datapath");
+    }
+    result
 }
 
 async fn sleep_until(when: Option<Instant>) {
