@@ -18,6 +18,8 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The environment variable that names the folder of a lab's binaries.
 pub const BINARIES: &str = "FABRIC_BIN";
+/// The folder that holds the files of all labs.
+pub(crate) const STATE_ROOT: &str = "/run/fabric-lab";
 
 /// The network between the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,12 +199,12 @@ impl Lab {
     /// Where the lab keeps a host's files.
     #[must_use]
     pub fn host_folder(&self, host: &str) -> PathBuf {
-        Path::new("/run/fabric-lab").join(&self.id).join(host)
+        Path::new(STATE_ROOT).join(&self.id).join(host)
     }
 
     /// The folder of the binaries that the lab runs.
     pub fn binaries(&self) -> Result<PathBuf> {
-        let file = Path::new("/run/fabric-lab").join(&self.id).join("bin");
+        let file = Path::new(STATE_ROOT).join(&self.id).join("bin");
         Ok(std::fs::read_to_string(file)?.trim_end().into())
     }
 
@@ -363,7 +365,7 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if !Path::new("/run/fabric-lab").join(&self.id).exists() {
+        if !Path::new(STATE_ROOT).join(&self.id).exists() {
             return;
         }
         if std::env::var_os("FABRIC_KEEP").is_some() {

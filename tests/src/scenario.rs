@@ -3,6 +3,8 @@
 //! The steps need root. Without it they are reported as ignored, with a warning, or the program fails if `CI` or
 //! `FABRIC_REQUIRE_PRIVILEGED` is set.
 
+use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -10,7 +12,10 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 pub use crate::compat::scenario::*;
-use crate::lab::{Lab, Underlay};
+use crate::lab::{Lab, STATE_ROOT, Underlay};
+
+/// How many lines of each daemon's log a failed step shows.
+const WARNINGS_MAX: usize = 5;
 
 /// The body of a step. `S` is the scenario's fixture.
 type Action<S> = fn(&S) -> Result<()>;
@@ -89,7 +94,7 @@ pub fn on<S: Send + Sync + 'static>(
     let trials = steps.into_iter().map(|step| {
         let subject = Arc::clone(&subject);
         Trial::test(step.name, move || {
-            (step.run)(&subject).map_err(|error| Failed::from(format!("{error:#}")))
+            (step.run)(&subject).map_err(|error| Failed::from(format!("{error:#}{}", recent_warnings())))
         })
     });
     // Keep a reference until the steps have run, so that the fixture is dropped here.
@@ -97,6 +102,22 @@ pub fn on<S: Send + Sync + 'static>(
     let conclusion = libtest_mimic::run(&arguments, trials);
     drop(subject);
     conclusion.exit_code()
+}
+
+/// The last warnings and errors of each daemon in this process's labs, which are removed after the last step.
+fn recent_warnings() -> String {
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    let prefix = format!("t{}-", std::process::id());
+    let labs = entries(Path::new(STATE_ROOT)).filter(|lab| lab.file_name().to_string_lossy().starts_with(&prefix));
+    let mut report = String::new();
+    for host in labs.flat_map(|lab| entries(&lab.path())) {
+        let log = fs::read_to_string(host.path().join("log")).unwrap_or_default();
+        let warnings = Vec::from_iter(log.lines().filter(|it| it.contains(" WARN ") || it.contains(" ERROR ")));
+        for line in warnings.iter().skip(warnings.len().saturating_sub(WARNINGS_MAX)) {
+            report += &format!("\n{}: {line:.300}", host.file_name().display());
+        }
+    }
+    report
 }
 
 fn without_root<S: 'static>(arguments: &Arguments, root: bool, steps: Vec<Step<S>>) -> ExitCode {
