@@ -65,8 +65,9 @@ class Soak:
         await lab.concurrently(tenant.start() for tenant in self.tenants)
         await lab.fabricctl(API_HOST, "encryption status --wait")
         wireguard.tune_all()
-        if not self.long:
+        if not self.long and not self.bgp:
             # A late copy of a SYN leaves a half-open connection there (see `Load.burst`). It must expire in silence.
+            # With BGP, this would make the server reset connections whose handshake a link failure interrupts.
             for tenant in self.nat_tenants:
                 lab.sysctl(tenant.outside.name, {"ipv4/tcp_synack_retries": 0})
         await lab.concurrently(tenant.await_backends() for tenant in self.nat_tenants)

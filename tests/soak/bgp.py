@@ -90,7 +90,9 @@ class BgpEvents(Events):
         await self.await_active()
 
     async def restart_frr(self):
-        node = self.random.choice(outside.GATEWAY_NODES)
+        # The switch withdraws the endpoints of a host whose FRR stops, so hosts that serve its machine are left out.
+        servers = [guest for tenant in self.tenants if tenant.metal for guest in tenant.with_role("floating")]
+        node = self.random.choice(sorted(set(outside.GATEWAY_NODES) - {guest.host for guest in servers}))
         self.recorder.log(f"  on {node}")
         await lab.lab_sh("bgp", "stop", node)
         await self.await_active([other for other in outside.GATEWAY_NODES if other != node])
