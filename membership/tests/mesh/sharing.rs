@@ -100,6 +100,15 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     b.shutdown().await;
     let b = two.start().await;
     wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
+    // Each start picks a new port. The two would lose each other if the anchor restarted without b's.
+    let addresses_of_b = |peer: &membership::service::Membership| {
+        let listed = peer.members().into_iter().find(|member| member.id == b.id());
+        listed.map(|member| member.record.addresses)
+    };
+    until("the anchor has b's new address", || {
+        addresses_of_b(&a) == addresses_of_b(&b)
+    })
+    .await;
     a.shutdown().await;
     assert!(!b.free(&scope, key).await.unwrap(), "the anchor is down");
     assert_eq!(b.keys_being_released().await.unwrap(), [], "the release is postponed");
