@@ -186,7 +186,9 @@ def _ports(session: Session, scope: str, values: dict[str, Any]) -> list[Port]:
 
 def _rules(session: Session, group_ids: list[str]) -> dict[str, list[Rule]]:
     # Oldest first, so that a new rule changes only the last policy of a large group.
-    query = "SELECT * FROM securitygrouprules WHERE security_group_id IN :ids ORDER BY standard_attr_id"
+    # A project's default can make a group stateless. Fabric would admit replies that its rules do not allow.
+    query = """SELECT r.* FROM securitygrouprules r JOIN securitygroups g ON g.id = r.security_group_id
+        WHERE g.id IN :ids AND g.stateful ORDER BY r.standard_attr_id"""
     found = rows(session, query, ids=group_ids)
     prefixes: dict[str, list[Prefix]] = {row.remote_address_group_id: [] for row in found}
     query = "SELECT address_group_id, address FROM address_associations WHERE address_group_id IN :ids"
@@ -209,9 +211,11 @@ def _routers(session: Session, project_id: str) -> dict[str, Router]:
     for row in rows(session, query, ids=list(routers)):
         routers[row.router_id].routes.append(Route(_prefix(row.destination), ip_address(row.nexthop)))
     # A router's ports are found by device_id, because Neutron links them to it only after it has committed them.
+    # Any user can give a port that device_id and device_owner, but only Neutron creates one without a project.
     query = f"""SELECT p.id, p.device_id, p.network_id, p.status, p.admin_state_up AND n.admin_state_up AS enabled,
             g.physical_network, a.ip_address, s.gateway_ip
         FROM ports p JOIN networks n ON n.id = p.network_id
+        JOIN routers r ON r.id = p.device_id AND (p.id = r.gw_port_id OR p.project_id = '')
         LEFT JOIN networksegments g ON g.network_id = n.id AND g.network_type = 'flat'
         LEFT JOIN ipallocations a ON a.port_id = p.id LEFT JOIN subnets s ON s.id = a.subnet_id
         WHERE p.device_id IN :ids AND p.device_owner = '{GATEWAY}' ORDER BY p.standard_attr_id, a.ip_address"""

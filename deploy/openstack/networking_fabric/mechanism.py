@@ -115,7 +115,8 @@ class FabricMechanismDriver(api.MechanismDriver):
         _block_port(context.plugin_context, port)
         # A change of the status alone is the driver's own. After adding a SLAAC address, Neutron reports no change.
         if changed - {"revision_number", "updated_at"} != {"status"}:
-            hooks.mark(context.plugin_context, *_owner_of(port))
+            for owner in {_owner_of(context.original), _owner_of(port)}:
+                hooks.mark(context.plugin_context, *owner)
 
     def delete_port_precommit(self, context: Any) -> None:
         hooks.mark(context.plugin_context, *_owner_of(context.current))
