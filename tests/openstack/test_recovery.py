@@ -127,6 +127,20 @@ class Recovery(Case):
         lab.fabricctl("delete", "endpoint", f"{self.domain}/squatter")
         self.await_status(port, "ACTIVE")
 
+    def test_removed_rule_takes_effect_although_the_quota_is_full(self):
+        group = self.group()
+        rule = self.rule(group, 8080)
+        self.tenant.update("port", self.other.port, security_groups=[group["id"]])
+        eventually(lambda: ("SecurityPolicy", f"{group['id']}-0") in self.specs())
+        self.assert_reaches(self.one, self.other, self.other.v4)
+        lab.apply(self.manifest("Domain", self.domain, quota={"rules": 1}))
+        eventually(lambda: self.specs("fab1")["Domain", self.domain].get("quota"), {"rules": 1})
+        self.expected_error = f"Fabric refused SecurityPolicy {self.domain}/"
+        for port in (8081, 8082):
+            self.rule(group, port)
+        self.tenant.delete("security_group_rule", rule)
+        self.assert_blocked(self.one, self.other, self.other.v4)
+
     def test_concurrent_changes_with_several_workers(self):
         logged = {number: lab.worker_log(number).count(LEADS) for number in (1, 2)}
         self.restart("--workers", 2)

@@ -103,6 +103,26 @@ class Routers(Case):
         self.tenant.delete("floatingip", floating)
         self.assert_reaches(one, outside, OUTSIDE_V4, seen_as=snat)
 
+    def test_disabled_interface_cuts_off_its_floating_ips(self):
+        front, back = self.network("10.0.0.0/24"), self.network("10.0.1.0/24")
+        interface = self.connect(self.router(front, gateway=True), back["subnets"][0])
+        guest = self.boot(back, "fab3", security_groups=self.open_groups())
+        floating = self.floating_ip(guest.port)
+        self.assert_reaches(outside, guest, floating["floating_ip_address"], seen_as=OUTSIDE_V4)
+        self.tenant.update("port", interface, admin_state_up=False)
+        self.assert_blocked(outside, guest, floating["floating_ip_address"])
+        self.await_status(floating, "DOWN", "floatingip")
+
+    def test_port_of_another_project_does_not_become_the_gateway(self):
+        router, owner = self.router(self.network("10.0.0.0/24")), self.tenant
+        self.tenant = self.new_tenant()
+        self.port(self.network("10.0.1.0/24"), device_id=router["id"], device_owner="network:router_gateway")
+        # Neutron deletes such a port only once the router is gone.
+        self.addCleanup(owner.purge)
+        owner.update("router", router, external_gateway_info={"network_id": public_network()["id"]})
+        (port,) = admin().list("port", device_id=router["id"], network_id=public_network()["id"])
+        self.await_status(port, "ACTIVE")
+
     def test_floating_ips_of_a_second_and_a_virtual_address(self):
         network = self.network("10.0.0.0/24")
         self.router(network, gateway=True)

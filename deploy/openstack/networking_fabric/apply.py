@@ -3,13 +3,19 @@
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
+from ipaddress import ip_address, ip_network
 from typing import Any
 
+from . import policies
 from .client import Node, RefusedError
 from .mirror import Contents
 from .names import Key, Objects, Spec
 
 DELETION_ORDER = ("FloatingIP", "Gateway", "Endpoint", "SecurityPolicy", "Router", "Network")
+# The field in which other objects name one of this kind, which they cannot exist without.
+REFERENCES = {"Network": "network", "Router": "router", "Gateway": "gateway"}
+# The lists in which each item grants access.
+GRANTS = ("networks", "routes", "snatAddresses", "poolAddresses", "routedPrefixes", "virtualAddresses")
 # The deny-all policy that an interrupted apply leaves behind.
 FENCE = Key("SecurityPolicy", "0-apply-in-progress")
 
@@ -40,6 +46,8 @@ def apply(node: Node, domain: str, owner: str, rendered: Objects, stored: Conten
         for key in rendered
         if key in stored and stored[key].owner not in (owner, None)
     }
+    # Fabric would refuse these one at a time, or the whole request for its size.
+    refused |= dict.fromkeys(policies.excess(rendered), f"the limit is {policies.DOMAIN_RULES} rules in a domain")
     # The other settings of a Domain, such as encryption and quota, are the operator's.
     objects = {own_key: {**(own and own.spec or {}), "defaultPolicy": "deny"}}
     objects |= {key: spec for key, spec in rendered.items() if key not in refused}
@@ -86,9 +94,11 @@ class _Attempt:
             except RefusedError as error:
                 if error.code == "refused" and self.prune:
                     self._delete_singly()
-                elif blamed := _blamed(error, keys):
+                elif blamed := _blamed(error, keys) or self._unwritten(error, request):
                     for key, reason in blamed.items():
                         self._give_up(key, reason)
+                    if not self.prune:
+                        self._delete_singly()
                 else:
                     raise
 
@@ -99,20 +109,28 @@ class _Attempt:
             manifest["version"] = self.stored[key].version
         return manifest
 
+    def _unwritten(self, error: RefusedError, request: dict[str, Any]) -> dict[Key, str]:
+        """The changed objects, if the apply is valid but was not written. A full store still accepts deletions."""
+        planned = self.node.apply(request | {"dry_run": True})["objects"] if error.code == "refused" else []
+        changed = [Key(it["kind"], it["name"]) for it in planned if it["action"] != "unchanged"]
+        return {key: str(error) for key in changed if key.kind != "Domain"}
+
     def _give_up(self, key: Key, reason: str) -> None:
-        """Falls back to the stored spec if there is one. Otherwise leaves the object out, which denies its traffic."""
+        """Falls back to what is still wanted of the stored spec, if there is one. Otherwise leaves the object out."""
         stored = self.stored.get(key)
         if key not in self.refused and stored and stored.spec:
-            self.objects[key] = stored.spec
+            self.objects[key] = _narrowed(stored.spec, self.objects[key])
+            self.refused[key] = reason
         else:
-            self.objects.pop(key, None)
-            if key.kind == "Network":
-                # Fabric would name them too, but only a hundred at a time.
-                for other in [other for other, spec in self.objects.items() if spec.get("network") == key.name]:
-                    self._give_up(other, f"its network {key.name} was refused")
+            self._leave_out(key, reason)
+
+    def _leave_out(self, key: Key, reason: str) -> None:
+        """Denies the object's traffic. What needs it goes too, because Fabric would otherwise keep the stored one."""
+        self.objects.pop(key, None)
         self.refused.setdefault(key, reason)
-        if not self.prune:
-            self._delete_singly()
+        if reference := REFERENCES.get(key.kind):
+            for other in [other for other, spec in self.objects.items() if spec.get(reference) == key.name]:
+                self._leave_out(other, f"its {reference} {key.name} was refused")
 
     def _delete_singly(self) -> None:
         """Replaces pruning, which fails as a whole if someone else's object needs one of the driver's."""
@@ -124,6 +142,24 @@ class _Attempt:
             except RefusedError as error:
                 if error.code != "not_found":
                     self.refused.setdefault(key, str(error))
+
+
+def _narrowed(stored: Spec, wanted: Spec) -> Spec:
+    """The stored spec of a Network, Router or Gateway, without the access that `wanted` no longer grants."""
+    spec = {name: value for name, value in stored.items() if name in wanted}
+    spec |= {name: [it for it in spec[name] if it in wanted[name]] for name in GRANTS if name in spec}
+    if "mode" in spec and not spec.get("routedPrefixes"):
+        spec |= {"mode": "nat", "virtualAddresses": []}
+    if "subnets" in spec:
+        routed = set(spec["subnets"]) & set(wanted["subnets"])
+        routed -= {*spec.get("unroutedSubnets", []), *wanted["unroutedSubnets"]}
+        spec["unroutedSubnets"] = [subnet for subnet in spec["subnets"] if subnet not in routed]
+        spec["routerAddresses"] = [
+            address
+            for address in spec.get("routerAddresses", [])
+            if any(ip_address(address) in ip_network(subnet) for subnet in routed)
+        ]
+    return spec
 
 
 def _manifest(domain: str, key: Key, spec: Spec) -> Spec:
@@ -141,6 +177,10 @@ def _blamed(error: RefusedError, keys: list[Key]) -> dict[Key, str]:
             key, path = keys[int(match[1])], detail.get("field", "spec")
             # A message may quote the value, and the metadata settings have credentials.
             reason = "the value is invalid" if ".metadata" in path else detail["message"]
+            # Fabric blames the last changed object for an unchanged one that the apply makes invalid.
+            broken = re.match(r"this change conflicts with FloatingIP (\S+):", reason)
+            if broken and Key("FloatingIP", broken[1]) in keys:
+                key = Key("FloatingIP", broken[1])
             if key.kind != "Domain":
                 blamed[key] = f"{path}: {reason}"
     return blamed

@@ -10,7 +10,6 @@ from .model import Network, Port, Prefix, Project, Router, Settings, Subnet
 
 MTUS = range(1280, 9151)
 PREFIX_LENGTHS = {4: range(8, 31), 6: range(32, 121)}
-DOMAIN_RULES = 120_000
 RESERVED = [
     ip_network(prefix)
     for prefix in ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8")
@@ -210,8 +209,6 @@ def _overlaps(router: Router, project: Project, routed_elsewhere: list[Prefix]) 
 
 
 def _rule_count(project: Project) -> Iterator[str]:
-    specs = policies.render(project.rules, project.connected_ports()).values()
-    entries = [entry for spec in specs for direction in ("ingress", "egress") for entry in spec.get(direction, [])]
-    count = sum(len(entry.get("from", entry.get("to", {})).get("cidrs", [None])) for entry in entries)
-    if count > DOMAIN_RULES:
-        yield f"the limit is {DOMAIN_RULES} security group rules on a project's networks, counting each remote prefix"
+    if policies.excess(policies.render(project.rules, project.connected_ports())):
+        limit = policies.DOMAIN_RULES
+        yield f"the limit is {limit} security group rules on a project's networks, counting each remote prefix"

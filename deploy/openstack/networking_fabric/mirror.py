@@ -14,7 +14,7 @@ LOG = logging.getLogger(__name__)
 
 QUORUM_INTERVAL = 5
 RECONNECT_DELAY = 1
-# Refused changes to these kinds keep the stored spec, because whole networks depend on them.
+# Refused changes to these kinds keep part of the stored spec, because whole networks depend on them.
 KEPT_KINDS = ("Domain", "Network", "Router", "Gateway")
 NOT_FORWARDING = {"NotAttached", "PortWaiting", "UnknownNode", "AddressConflict", "NoActiveNode"}
 

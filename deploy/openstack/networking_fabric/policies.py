@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
+from itertools import accumulate
 
 from .model import Port, Prefix, Rule
 from .names import Key, Objects, Spec
@@ -14,6 +15,7 @@ ANYWHERE = {4: "0.0.0.0/0", 6: "::/0"}
 IPV4_MAPPED = IPv6Network("::ffff:0:0/96")
 UNFILTERED = "no-port-security"
 CIDRS_PER_RULE = 64
+DOMAIN_RULES = 120_000
 # This much JSON stays below both limits of a policy: 12,288 stored bytes and 256 rules.
 POLICY_BYTES = 10_000
 
@@ -38,11 +40,27 @@ def render(rules: dict[str, list[Rule]], ports: list[Port]) -> Objects:
     return objects
 
 
+def excess(objects: Objects) -> list[Key]:
+    """The policies beyond the domain's limit of rules. They are the last ones of the largest groups."""
+    keys = sorted((key for key in objects if key.kind == "SecurityPolicy"), key=_number)
+    totals = accumulate(_rule_count(objects[key]) for key in keys)
+    return [key for key, total in zip(keys, totals, strict=True) if total > DOMAIN_RULES]
+
+
 def unsupported(rule: Rule) -> str | None:
     """Why Fabric cannot match the rule's protocol, if it cannot."""
     if rule.low is not None and rule.protocol not in (*PROTOCOLS_WITH_PORTS, ICMP[rule.version]):
         return "a security group rule can match ports only for TCP, UDP and SCTP"
     return None
+
+
+def _number(key: Key) -> int:
+    return 0 if key.name == UNFILTERED else int(key.name.rpartition("-")[2])
+
+
+def _rule_count(spec: Spec) -> int:
+    entries = [*spec.get("ingress", []), *spec.get("egress", [])]
+    return sum(len(entry.get("from", entry.get("to", {})).get("cidrs", [None])) for entry in entries)
 
 
 def _label(group_id: str) -> str:
@@ -81,7 +99,8 @@ def _cidrs(rule: Rule, members: dict[str, list[Port]]) -> list[str]:
     if rule.remote_group_id:
         ports = members.get(rule.remote_group_id, [])
         prefixes = [ip_network(address) for port in ports for address in port.addresses]
-        prefixes += [pair.prefix for port in ports for pair in port.pairs]
+        # A wider pair, such as 0.0.0.0/0, would admit everyone who has an address in it.
+        prefixes += [pair.prefix for port in ports for pair in port.pairs if pair.prefix.num_addresses == 1]
     elif rule.remote_prefixes is not None:
         prefixes = list(rule.remote_prefixes)
     else:

@@ -63,7 +63,8 @@ def _network(network: Network, project: Project, forwarders: list[str], settings
     }
     if served := [subnet for subnet in network.subnets if subnet.dhcp]:
         spec["dhcp"] = _dhcp(network, served, addresses)
-        if not dns_servers(network):
+        # Without forwarders Fabric uses the host's resolvers, which the operator's option has ruled out.
+        if not dns_servers(network) and (forwarders or not settings.dns_forwarders):
             spec["dns"] = {"enabled": True, "forwarders": forwarders}
     if settings.metadata_url and network.subnets:
         spec["metadata"] = {"enabled": True, "proxy": settings.metadata_url}

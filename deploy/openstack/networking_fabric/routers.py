@@ -16,7 +16,12 @@ def render(project: Project, settings: Settings) -> Objects:
             "networks": sorted({port.network_id for port in interfaces}),
             "routes": _routes(router.routes, subnets),
         }
-        floating_ips = [floating for floating in project.floating_ips if floating.router_id == router.id]
+        # One behind a disabled interface would make Fabric refuse to disconnect its subnet.
+        floating_ips = [
+            floating
+            for floating in project.floating_ips
+            if floating.router_id == router.id and any(floating.fixed_address in subnet.prefix for subnet in subnets)
+        ]
         if gateway := _gateway(router, subnets, floating_ips, settings):
             objects[Key("Gateway", router.id)] = gateway
             for floating in floating_ips:

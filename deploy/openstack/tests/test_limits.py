@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 from unittest import mock
 
-from networking_fabric import limits
+from networking_fabric import limits, policies
 from networking_fabric.model import AddressPair, Network, Router, RouterPort, Rule
 
 from . import example
@@ -133,7 +133,7 @@ class Limits(unittest.TestCase):
     def test_rule_count(self) -> None:
         prefixes = tuple(ip_network(f"fd00:{number:x}::/64") for number in range(1, 5))
         self.project.rules["web"] = [Rule("ingress", 6, remote_prefixes=prefixes)]
-        self.enterContext(mock.patch.object(limits, "DOMAIN_RULES", 4))
+        self.enterContext(mock.patch.object(policies, "DOMAIN_RULES", 4))
         self.assertEqual(self.reasons("web"), "")
         self.project.rules["web"].append(Rule("egress", 4))
         self.assertIn("security group rules", self.reasons("web"))

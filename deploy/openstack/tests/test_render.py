@@ -3,7 +3,7 @@ import unittest
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
-from networking_fabric.model import Rule
+from networking_fabric.model import AddressPair, Rule
 from networking_fabric.names import LABEL, Key, Spec, domain_name, node_name
 from networking_fabric.render import render
 
@@ -103,6 +103,19 @@ class Render(unittest.TestCase):
         self.project.networks["lan"].subnets[0].routes = [example.route("0.0.0.0/0", "10.0.0.9")]
         self.assertEqual(self.spec("Network", "lan")["dhcp"]["routes"], [{"prefix": "0.0.0.0/0", "via": "10.0.0.9"}])
 
+    def test_subnets_that_cover_all_forwarders_do_not_get_the_hosts_resolvers(self) -> None:
+        self.project.networks["lan"].subnets.append(example.subnet("cover", "192.0.2.0/24"))
+        self.assertNotIn("dns", self.spec("Network", "lan"))
+        network = render(self.project, replace(SETTINGS, dns_forwarders=()))[Key("Network", "lan")]
+        self.assertEqual(network["dns"], {"enabled": True, "forwarders": []})
+
+    def test_floating_ip_behind_a_disabled_interface_is_left_out(self) -> None:
+        (inner,) = self.project.interfaces
+        self.project.interfaces.append(replace(inner, id="v6", addresses=[inner.addresses.pop()]))
+        inner.enabled = False
+        self.assertNotIn("FloatingIP", self.kinds())
+        self.assertNotIn("poolAddresses", self.spec("Gateway", "core"))
+
     def test_gateway_modes(self) -> None:
         self.project.routers["core"].snat = False
         gateway = self.spec("Gateway", "core")
@@ -133,6 +146,12 @@ class Render(unittest.TestCase):
             ([v4, v6], {"selector": {"matchLabels": {"sg-web": ""}}}),
         ):
             self.assertEqual(self.ingress(*rules), [{"action": "allow", "from": peer, "protocol": "icmp"}])
+
+    def test_remote_group_has_the_single_addresses_of_pairs_but_not_their_prefixes(self) -> None:
+        member = self.project.ports[0]
+        member.pairs = [AddressPair(member.mac, ip_network(prefix)) for prefix in ("0.0.0.0/0", "10.0.0.100")]
+        (entry,) = self.ingress(Rule("ingress", 4, remote_group_id="web"))
+        self.assertEqual(entry["from"], {"cidrs": ["10.0.0.11/32", "10.0.0.100/32"]})
 
     def test_rules_that_match_nothing_allow_nothing(self) -> None:
         rules = [
