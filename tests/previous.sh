@@ -8,7 +8,7 @@ source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
 
-readonly PREVIOUS=95e20c038fd7b037cf904311e7e933e29c2961c3
+readonly PREVIOUS=d4f92bcd0c3f5ce554014e517b2f0f1ac5391e68
 
 main() {
     local target=${CARGO_TARGET_DIR:-$repo/target} folder

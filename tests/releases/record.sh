@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # usage: record.sh COMMIT BINARIES
-# Records the fixtures of a release in tests/releases/COMMIT, using that release's binaries. Needs root and faketime.
+# Records the fixtures of a release in tests/releases/COMMIT, using that release's binaries. Needs root, faketime, etcd and
+# wireguard-go.
 # The keys in the recorded data directory belong to a throwaway cluster.
 set -euo pipefail
 
@@ -23,6 +24,9 @@ ip link set wire up
 ip link set guest0 up
 ip address add 192.0.2.1/24 dev eth0
 printf '[node]\nname = "host-1"\ndata = "/run/data"\n[datapath]\nbpffs = "/run/bpf"\n' >config.toml
+printf '[encryption]\nuserspace = "/usr/bin/wireguard-go"\n[store]\netcd = ["http://127.0.0.1:2379"]\n' >>config.toml
+etcd --data-dir etcd &>etcd.log &
+timeout 60 sh -c 'until etcdctl endpoint health; do sleep 0.2; done' &>/dev/null
 
 # Backdated so that the node's certificate has already expired: the test behaves the same on every later date.
 node=(env "LD_PRELOAD=$(dpkg -L libfaketime | grep libfaketimeMT)" FAKETIME=-2y DONT_FAKE_MONOTONIC=1 fabric-node)
@@ -41,6 +45,13 @@ apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan}}'
 apply <<<'{kind: Endpoint, domain: red, name: vm, spec: {network: lan, labels: {edited: once}}}'
 fabricctl endpoint attach red/vm --interface port0
 fabricctl delete endpoint db-1 -d blue
+apply <"$here/fields.yaml"
+fabricctl user create tenant --role viewer --domain red --out tenant.pem
+
+# The tunnel keys of a second epoch.
+fabricctl encryption rotate
+timeout 60 sh -c 'until fabricctl encryption status -o json | jq -e ".nodes[0].epoch == 2"; do sleep 0.2; done'
+fabricctl encryption status -o json | jq -c '.nodes[0] | {epoch, public_key}' >"$out/tunnel-key.json"
 
 # A signed function in a chain, and a container behind it.
 signer=$(fabricctl function keygen author.key)
@@ -58,8 +69,8 @@ EOF
 fabricctl function push signed/gate gate/gate.fpk
 apply <<<'{kind: Chain, domain: signed, name: guard, spec: {appliesTo: {matchLabels: {app: client}}, direction: egress,
     steps: [{function: gate, config: {port: 8000}}]}}'
-ip netns add release-container
-CNI_COMMAND=ADD CNI_CONTAINERID=0123456789abcdef CNI_IFNAME=eth0 CNI_NETNS=/run/netns/release-container CNI_ARGS=IP=10.0.0.77 \
+ip netns add "release-$commit"
+CNI_COMMAND=ADD CNI_CONTAINERID=0123456789abcdef CNI_IFNAME=eth0 CNI_NETNS=/run/netns/release-$commit CNI_ARGS=IP=10.0.0.77 \
     fabric-cni <<<'{"cniVersion": "1.0.0", "name": "signed", "type": "fabric-cni", "domain": "signed", "network": "lan"}'
 for plural in $(get /v1/kinds | jq -r '.[].plural'); do
     get "/v1/objects/$plural" | jq -e 'length > 0'
@@ -81,6 +92,8 @@ get /v1/backup >"$out/backup"
 kill "$daemon"
 wait "$daemon"
 tar -cJf "$out/data.tar.xz" data
+etcdctl snapshot save etcd.db
+xz <etcd.db >"$out/etcd.db.xz"
 
 released datapath/sdk/include/fabric_function.h >fabric_function.h
 cp "$here/small.c" .

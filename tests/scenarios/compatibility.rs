@@ -2,30 +2,34 @@
 //! fixtures.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::{repository, tested_binaries};
-use fabric_tests::netns::{Netns, command, inside, run};
+use fabric_tests::netns::{Netns, command, inside, output, run};
 use fabric_tests::peer::Peer;
 use fabric_tests::scenario::{on, step};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-const RELEASES: [&str; 2] = ["cfdc837", "95e20c0"];
-/// The namespace of the recorded container. Without it the daemon would delete the endpoint.
-const CONTAINER: &str = "release-container";
+/// Each with the namespace of its recorded container. Without that, the daemon would delete the endpoint.
+const RELEASES: [(&str, Option<&str>); 3] = [
+    ("cfdc837", None),
+    ("95e20c0", Some("release-container")),
+    ("d4f92bc", Some("release-d4f92bc")),
+];
+const ETCD_SNAPSHOT: &str = "etcd.db.xz";
 
 pub(crate) fn main() -> ExitCode {
     on(
         "compatibility",
-        Releases::open,
+        || RELEASES.into_iter().map(Release::open).collect(),
         vec![
-            step("data_directory_opens_with_objects_and_history", |all: &Releases| {
+            step("data_directory_opens_with_objects_and_history", |all: &Vec<Release>| {
                 all.iter().try_for_each(data_directory)
             }),
             step("backup_restores_every_object", |all| all.iter().try_for_each(backup)),
@@ -37,39 +41,33 @@ pub(crate) fn main() -> ExitCode {
                 all.iter().try_for_each(function)
             }),
             step("signed_package_still_guards_a_container", |all| {
-                let mut releases = all.iter().skip(1);
-                releases.try_for_each(|release| package(release, &all.container))
+                all.iter().skip(1).try_for_each(package)
+            }),
+            step("tunnel_keys_are_kept", |all| {
+                all.iter().skip(2).try_for_each(tunnel_key)
+            }),
+            step("etcd_store_accepts_writes_and_restores_every_object", |all| {
+                all.iter().skip(2).try_for_each(etcd_store)
+            }),
+            step("expired_user_is_renewed_with_its_role", |all| {
+                all.iter().skip(2).try_for_each(user)
             }),
         ],
     )
 }
 
-struct Releases {
-    all: Vec<Release>,
-    container: Netns,
-}
-
-impl Releases {
-    fn open() -> Result<Self> {
-        let container = Netns::make(CONTAINER)?;
-        let all = RELEASES.into_iter().map(Release::open).collect::<Result<_>>()?;
-        Ok(Self { all, container })
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &Release> {
-        self.all.iter()
-    }
-}
-
 /// This build's daemon, running on a release's data directory.
 struct Release {
     node: Peer,
+    _etcd: Option<Etcd>,
     host: Netns,
+    container: Option<Netns>,
     fixtures: PathBuf,
 }
 
 impl Release {
-    fn open(name: &str) -> Result<Self> {
+    fn open((name, container): (&str, Option<&str>)) -> Result<Self> {
+        let container = container.map(Netns::make).transpose()?;
         let fixtures = repository().join("tests/releases").join(name);
         let host = Netns::host(name)?;
         host.ip("link add port0 type veth peer name guest0")?;
@@ -79,14 +77,54 @@ impl Release {
             .arg("-xf")
             .arg(fixtures.join("data.tar.xz"))
             .current_dir(node.folder()))?;
+        let snapshot = fixtures.join(ETCD_SNAPSHOT);
+        let etcd = snapshot.exists().then(|| Etcd::start(&host, &snapshot, &node));
+        let _etcd = etcd.transpose()?;
         node.start()?;
-        Ok(Self { node, host, fixtures })
+        Ok(Self {
+            node,
+            _etcd,
+            host,
+            container,
+            fixtures,
+        })
     }
 
     fn recorded(&self, file: &str) -> Result<serde_json::Map<String, Value>> {
         let recorded: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(self.fixtures.join(file))?)?;
         ensure!(!recorded.is_empty(), "{file} is empty");
         Ok(recorded)
+    }
+}
+
+/// One etcd server on a host's loopback interface.
+struct Etcd(Child);
+
+impl Etcd {
+    /// Restores a compressed snapshot, and makes the server the node's store.
+    fn start(host: &Netns, snapshot: &Path, node: &Peer) -> Result<Self> {
+        let folder = node.folder();
+        fs::write(
+            folder.join("etcd.db"),
+            run(Command::new("xz").arg("-dc").arg(snapshot))?.stdout,
+        )?;
+        run(Command::new("etcdctl")
+            .args(["snapshot", "restore", "etcd.db"])
+            .current_dir(folder))?;
+        let mut server = command(&host.name, "setpriv");
+        server.args(["--pdeathsig", "KILL", "etcd"]).current_dir(folder);
+        let etcd = Self(server.stderr(Stdio::null()).spawn()?);
+        eventually("etcd is healthy", || output(&host.name, "etcdctl endpoint health"))?;
+        let mut config = fs::File::options().append(true).open(folder.join("config.toml"))?;
+        writeln!(config, "[encryption]\nuserspace = \"/usr/bin/wireguard-go\"")?;
+        writeln!(config, "[store]\netcd = [\"http://127.0.0.1:2379\"]")?;
+        Ok(etcd)
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
@@ -147,21 +185,59 @@ fn backup(release: &Release) -> Result<()> {
     let restored = node.node(&["init", "--restore", text(&release.fixtures.join("backup"))?])?;
     ensure!(restored.status.success(), "{restored:?}");
     node.start()?;
+    has_objects(&node, release, |_| true)
+}
+
+fn etcd_store(release: &Release) -> Result<()> {
+    let keys = || output(&release.host.name, "etcdctl get --prefix /fabric --keys-only");
+    let (before, manifest) = (keys()?, release.node.folder().join("written.yaml"));
+    fs::write(&manifest, "{kind: Domain, name: written, spec: {}}")?;
+    release.node.json(&["apply", "-f", text(&manifest)?])?;
+    ensure!(!before.contains("written") && keys()?.contains("written"), "{before}");
+
+    let host = Netns::host("rebuilt")?;
+    let mut node = Peer::new(&host.name, &tested_binaries()?, "host-1", "192.0.2.1")?;
+    let _etcd = Etcd::start(&host, &release.fixtures.join(ETCD_SNAPSHOT), &node)?;
+    let restored = node.node(&["init", "--restore"])?;
+    ensure!(restored.status.success(), "{restored:?}");
+    node.start()?;
+    // etcd does not hold the endpoints of containers.
+    has_objects(&node, release, |object| object["spec"]["container"].is_null())
+}
+
+fn has_objects(node: &Peer, release: &Release, is_expected: fn(&Value) -> bool) -> Result<()> {
     let responses = release.recorded("responses.json")?;
     for (path, mut objects) in responses
         .into_iter()
         .filter(|(path, _)| path.starts_with("/v1/objects/"))
     {
+        let list = objects.as_array_mut().context("not a list")?;
+        list.retain(is_expected);
         // A restored cluster has new version ids and no attachments.
-        for object in objects.as_array_mut().context("not a list")? {
+        for object in list {
             object
                 .as_object_mut()
                 .context("not an object")?
                 .retain(|key, _| key != "version" && key != "status");
         }
-        includes(&get(&node, &path)?, &objects).context(path)?;
+        includes(&get(node, &path)?, &objects).context(path)?;
     }
     Ok(())
+}
+
+fn tunnel_key(release: &Release) -> Result<()> {
+    let recorded = Value::from(release.recorded("tunnel-key.json")?);
+    eventually("the node uses its recorded key", || {
+        let status = release.node.json(&["status"])?;
+        ensure!(status["encryption"]["epoch"] == recorded["epoch"], "{status}");
+        includes(&release.node.json(&["encryption", "status"])?["nodes"][0], &recorded)
+    })
+}
+
+fn user(release: &Release) -> Result<()> {
+    let file = release.node.folder().join("tenant.pem");
+    let renewed = release.node.json(&["user", "renew", "tenant", "--out", text(&file)?])?;
+    includes(&renewed, &json!({"role": "viewer", "domains": ["red"]}))
 }
 
 fn routes(release: &Release) -> Result<()> {
@@ -209,7 +285,8 @@ fn function(release: &Release) -> Result<()> {
 }
 
 /// The stored package resets connections to port 8000, and its file can be pushed again.
-fn package(release: &Release, container: &Netns) -> Result<()> {
+fn package(release: &Release) -> Result<()> {
+    let container = release.container.as_ref().context("no container")?;
     let (node, client) = (&release.node, Netns::make(format!("{}-client", release.host.name))?);
     node.json(&["endpoint", "attach", "signed/client", "--netns", &client.name])?;
     let listen = |port| inside(&container.name, || Ok(TcpListener::bind(("0.0.0.0", port))?));

@@ -26,6 +26,10 @@ const VERSION_7: &str = "
 ---
 {kind: SecurityPolicy, domain: red, name: noted, spec: {appliesTo: {}, description: Büro}}";
 
+const VERSION_8: &str = "
+{kind: LoadBalancer, domain: red, name: proxy, spec: {network: lan, intercept: [198.51.100.1],
+ ports: [{port: 80, nodePort: 30080}], backends: {selector: {}}}}";
+
 pub(crate) fn main() -> ExitCode {
     on(
         "upgrade",
@@ -33,7 +37,7 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("rolling_upgrade_loses_no_packet_and_no_object", rolling),
             step("new_fields_work_once_the_upgrade_is_finished", finished),
-            step("version_7_fields_need_cluster_version_7", newest),
+            step("newer_fields_need_their_cluster_version", newest),
         ],
     )
 }
@@ -100,5 +104,9 @@ fn newest(lab: &Lab) -> Result<()> {
     )?;
     ensure!(finish(7)?["agreed"] == 7);
     lab.must_apply("fab1", VERSION_7)?;
+    let output = lab.apply("fab1", VERSION_8)?;
+    contains(&String::from_utf8(output.stderr)?, &["intercept", "version 8"])?;
+    ensure!(finish(8)?["agreed"] == 8);
+    lab.must_apply("fab1", VERSION_8)?;
     lab.converged(&HOSTS).map(drop)
 }

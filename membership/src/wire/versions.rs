@@ -38,7 +38,7 @@ pub struct NoCommonVersion {
 
 impl Versions {
     /// The versions that this software supports. The range includes version 1, because released clusters start there.
-    pub const SUPPORTED: Self = Self { min: FIRST, max: 7 };
+    pub const SUPPORTED: Self = Self { min: FIRST, max: 8 };
 
     /// The range `min..=max`, or `None` if it is empty or out of bounds.
     #[must_use]
@@ -176,9 +176,9 @@ mod tests {
     #[test]
     fn version_cap_must_be_supported() {
         assert_eq!(Versions::up_to(1).map(Versions::pair), Ok((1, 1)));
-        assert_eq!(Versions::up_to(7), Ok(Versions::SUPPORTED));
+        assert_eq!(Versions::up_to(8), Ok(Versions::SUPPORTED));
         let error = Versions::up_to(9).unwrap_err().to_string();
-        assert_eq!(error, "this software supports wire versions 1 to 7, not 9");
+        assert_eq!(error, "this software supports wire versions 1 to 8, not 9");
         assert!(Versions::up_to(0).is_err());
     }
 

@@ -1,7 +1,7 @@
 ---
 namespace: fabric
 name: cluster
-version: 0.3.0
+version: 0.4.0
 description: Installs, upgrades and configures a Fabric cluster
 readme: README.md
 authors: [The Fabric authors]
