@@ -309,7 +309,7 @@ async fn expired_identity_is_refused_by_client_and_node() {
     let done = node.remote(&file, "status").await;
     assert_eq!((done.code, done.err.lines().count()), (77, 1), "{done:?}");
     assert!(
-        done.err.contains("expired") && done.err.contains("fabricctl user create"),
+        done.err.contains("expired") && done.err.contains("fabricctl user renew"),
         "{done:?}"
     );
     let refused = node

@@ -2,8 +2,9 @@
 //!
 //! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which
 //! only recorded certificates of that name are accepted. That covers certificates from earlier releases too, and needs
-//! no clock.
+//! no clock. A user's latest record outlasts its certificate, so that a renewal finds the role.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use membership::id::{Label, NodeId, Scope};
@@ -38,7 +39,10 @@ pub(crate) async fn issue(
     request: &UserRequest,
 ) -> Result<UserCertificate, ApiError> {
     let life = Duration::from_secs(request.ttl_s);
-    let role = role(request)?;
+    let records = records(view_reader);
+    let mut latest = BTreeMap::from_iter(records.iter().map(|(key, user)| (&user.name, (key, user))));
+    let previous = latest.remove(name).map(|(_, user)| user);
+    let role = role(name, request, previous)?;
     if role.is_some() {
         require_version(view_reader)?;
     }
@@ -51,11 +55,13 @@ pub(crate) async fn issue(
         UserError::Failed(error) => ApiError::internal(error.to_string()),
     })?;
     if require_version(view_reader).is_ok() {
-        let expired = records(view_reader)
-            .into_iter()
-            .filter(|(_, it)| it.not_after < wallclock::since_epoch())
+        let expired = records
+            .iter()
+            .filter(|(_, user)| user.not_after < wallclock::since_epoch())
+            .filter(|(key, user)| latest.get(&user.name).is_none_or(|(kept, _)| *kept != key))
+            .map(|(key, _)| key.clone())
             .take(BATCH_RECORDS_MAX - 1);
-        let mut writes: Vec<_> = expired.map(|(key, _)| IntentWrite { key, body: None }).collect();
+        let mut writes: Vec<_> = expired.map(|key| IntentWrite { key, body: None }).collect();
         writes.push(IntentWrite {
             key: key(&issued.certificate),
             body: Some(Body {
@@ -70,7 +76,14 @@ pub(crate) async fn issue(
     }
     let roots: Result<String, PkiError> = issued.roots.iter().map(|root| to_pem(root)).collect();
     let failed = |error: PkiError| ApiError::internal(error.to_string());
+    let is_admin_by_default = request.role.is_none() && previous.is_none();
     Ok(UserCertificate {
+        warnings: Vec::from_iter(is_admin_by_default.then(|| {
+            format!(
+                "{name} is a new user without a role, and so an admin of all domains; if that is wrong, run `fabricctl \
+                 user revoke {name}`, and create the user with --role and --domain"
+            )
+        })),
         name: name.to_string(),
         not_after: rfc3339(issued.not_after),
         certificate: to_pem(&issued.certificate).map_err(failed)?,
@@ -78,7 +91,17 @@ pub(crate) async fn issue(
     })
 }
 
-fn role(request: &UserRequest) -> Result<Option<Role>, ApiError> {
+/// The restrictions of the new certificate; `None` for an admin.
+fn role(name: &Label, request: &UserRequest, previous: Option<&User>) -> Result<Option<Role>, ApiError> {
+    match previous {
+        None if request.renew => {
+            return Err(ApiError::not_found(format!(
+                "the user {name} is unknown or revoked; create it with `fabricctl user create {name} --role ROLE`"
+            )));
+        }
+        Some(user) if request.role.is_none() && request.domains.is_empty() => return Ok(user.role.clone()),
+        _ => {}
+    }
     let domains = request.domains.iter().map(|it| {
         it.parse::<Label>()
             .map_err(|error| ApiError::bad_request(error.to_string()))
@@ -103,17 +126,11 @@ pub(crate) fn list(view_reader: &ViewReader) -> Vec<UserInfo> {
         .into_iter()
         .filter(|(_, it)| it.not_after >= wallclock::since_epoch());
     let mut users = Vec::from_iter(valid.map(|(_, it)| {
+        let (role, domains) = UserRole::of(it.role.as_ref());
         UserInfo {
             name: it.name.to_string(),
-            role: it.role.as_ref().map_or(UserRole::Admin, |it| {
-                if it.edits { UserRole::Editor } else { UserRole::Viewer }
-            }),
-            domains: it
-                .role
-                .iter()
-                .flat_map(|it| &it.domains)
-                .map(Label::to_string)
-                .collect(),
+            role,
+            domains,
             not_after: rfc3339(it.not_after),
         }
     }));
@@ -183,10 +200,13 @@ fn key(certificate: &[u8]) -> Key {
     )
 }
 
+/// The recorded certificates, in the order in which they were issued.
 fn records(view_reader: &ViewReader) -> Vec<(Key, User)> {
     view_reader.membership.read(|replica| {
-        let all = replica.intents_of(&Scope::System, USER);
-        all.filter_map(|(key, it)| Some((key.clone(), User::parse(&it.visible().body.as_ref()?.bytes).ok()?)))
+        let mut all = Vec::from_iter(replica.intents_of(&Scope::System, USER).map(|(_, it)| it.visible()));
+        all.sort_by_key(|record| record.stamp);
+        all.into_iter()
+            .filter_map(|record| Some((record.key.clone(), User::parse(&record.body.as_ref()?.bytes).ok()?)))
             .collect()
     })
 }

@@ -482,6 +482,7 @@ impl Backend for MockBackend {
             not_after: text("2026-01-02T03:04:05Z"),
             certificate: pki::to_pem(&certificate).map_err(wrong)?,
             roots: pki::to_pem(authority.certificate()).map_err(wrong)?,
+            warnings: Vec::new(),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Checks revocation and roles for every route. Routes not listed here need an admin. An editor's writes are also
+//! Checks certificates and roles for every route. Routes not listed here need an admin. An editor's writes are also
 //! checked per object, in `objects::privilege`.
 
 use axum::RequestExt as _;
@@ -7,6 +7,7 @@ use axum::extract::{ConnectInfo, MatchedPath, RawPathParams, Request, State};
 use axum::http::header::CONTENT_LENGTH;
 use axum::middleware::Next;
 use axum::response::Response;
+use membership::pki::User;
 use overlay::forwarding::ConditionReason;
 use serde_json::Value;
 
@@ -14,6 +15,7 @@ use super::{Daemon, query};
 use crate::api::backend::{Author, Backend};
 use crate::api::types::changes::ConflictsQuery;
 use crate::api::types::error::{ApiError, Code};
+use crate::wallclock;
 
 /// The client's certificate; empty on the unix socket.
 #[derive(Debug, Clone, Default)]
@@ -27,11 +29,8 @@ pub(super) async fn check(
     next: Next,
 ) -> Result<Response, ApiError> {
     let forbidden = |message: String| Err(ApiError::new(Code::Forbidden, message));
-    if let (Author::Certified(name) | Author::Restricted(name, _), Some(certificate)) =
-        (&author, request.extensions().get())
-        && is_revoked(&*daemon, &author, certificate)
-    {
-        return forbidden(format!("this certificate of {name} is revoked"));
+    if let Some(certificate) = request.extensions().get() {
+        check_certificate(&*daemon, &author, certificate)?;
     }
     let Author::Restricted(_, role) = &author else {
         return Ok(next.run(request).await);
@@ -78,8 +77,24 @@ pub(super) async fn check(
     Ok(Response::from_parts(head, Body::from(json.to_string())))
 }
 
-pub(super) fn is_revoked(daemon: &dyn Backend, author: &Author, Certificate(der): &Certificate) -> bool {
-    matches!(author, Author::Certified(name) | Author::Restricted(name, _) if daemon.is_revoked(name, der))
+/// Refuses a certificate that is revoked, or has expired since its connection was opened.
+pub(super) fn check_certificate(
+    daemon: &dyn Backend,
+    author: &Author,
+    Certificate(der): &Certificate,
+) -> Result<(), ApiError> {
+    let (Author::Certified(name) | Author::Restricted(name, _)) = author else {
+        return Ok(());
+    };
+    let problem = match User::parse(der) {
+        _ if daemon.is_revoked(name, der) => "is revoked",
+        Ok(user) if user.not_after < wallclock::since_epoch() => "has expired",
+        _ => return Ok(()),
+    };
+    Err(ApiError::new(
+        Code::Forbidden,
+        format!("this certificate of {name} {problem}"),
+    ))
 }
 
 /// Removes list items of other domains, the names of other domains from conditions, and the provider's routes.

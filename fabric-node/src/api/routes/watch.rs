@@ -110,9 +110,7 @@ impl Watch {
             }
             let stale = self.refresh.next(Instant::now(), self.sent.keys().map(|(it, _)| it));
             domains.extend(stale.clone().map(|it| (it, None)));
-            if access::is_revoked(&*self.daemon, &self.author, &self.certificate) {
-                return None;
-            }
+            access::check_certificate(&*self.daemon, &self.author, &self.certificate).ok()?;
             let turn = self.turn.clone().acquire_owned().await.ok()?;
             let begun = Instant::now();
             for (domain, objects) in &domains {

@@ -165,7 +165,7 @@ fn authenticate(stream: &TlsStream<TcpStream>, roots: &Roots) -> Result<(Author,
 /// The response to every request from a client without a user certificate.
 async fn not_a_user() -> impl IntoResponse {
     let message = "the certificate is not a user certificate, and node certificates give no API access; create one with `fabricctl \
-     user create NAME --out FILE` on an anchor";
+     user create NAME --role ROLE` on an anchor";
     ([(header::CONNECTION, "close")], ApiError::new(Code::Forbidden, message))
 }
 

@@ -1,5 +1,6 @@
 //! The JSON types for join tokens and user certificates.
 
+use membership::pki::Role;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -34,13 +35,16 @@ pub struct UserRequest {
     #[schema(minimum = 1, maximum = 7_776_000, default = 86_400)]
     #[serde(default = "default_user_ttl")]
     pub ttl_s: u64,
-    /// `admin` if unset.
+    /// If unset, a known user keeps the role and domains of its latest certificate, and a new one is an `admin`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<UserRole>,
     /// The domains of an editor or viewer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(default)]
     pub domains: Vec<String>,
+    /// Refuses a name that is unknown or revoked, instead of creating the user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renew: bool,
 }
 
 fn default_user_ttl() -> u64 {
@@ -55,6 +59,7 @@ impl Default for UserRequest {
             ttl_s: 86_400,
             role: None,
             domains: Vec::new(),
+            renew: false,
         }
     }
 }
@@ -70,6 +75,9 @@ pub struct UserCertificate {
     pub certificate: String,
     /// The cluster's root certificates as PEM, for verifying the nodes.
     pub roots: String,
+    /// Reports that a new user has become an admin by default.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A join token. Keep it secret: anyone who has it can join the cluster.
@@ -95,6 +103,17 @@ pub enum UserRole {
     Editor,
     /// Read the named domains
     Viewer,
+}
+
+impl UserRole {
+    /// The role and domains of a certificate's restrictions.
+    pub(crate) fn of(role: Option<&Role>) -> (Self, Vec<String>) {
+        let Some(Role { edits, domains }) = role else {
+            return (Self::Admin, Vec::new());
+        };
+        let role = if *edits { Self::Editor } else { Self::Viewer };
+        (role, domains.iter().map(ToString::to_string).collect())
+    }
 }
 
 /// A valid user certificate.

@@ -19,7 +19,7 @@ pub enum CaCommand {
 
 Run this on an anchor, over the unix socket. A quorum of the anchors must agree and store the new key. Offline nodes renew
 their certificates when they return. Existing join tokens and identity files lack the new root: replace them with
-`token create` and `user create`.")]
+`token create` and `user renew`.")]
     Rotate(RotateArgs),
 
     /// Export the trusted root certificates, without their keys

@@ -29,13 +29,34 @@ pub enum TokenCommand {
 pub enum UserCommand {
     /// Create a user's key and certificate for API access over TLS
     #[command(after_help = "Examples:
-  fabricctl user create alice --out alice.pem
+  fabricctl user create alice --role admin --out alice.pem
   fabricctl user create bob --role editor --domain red --out bob.pem
   fabricctl --api https://192.0.2.2 --identity alice.pem status
 
 Run this on an anchor (by default one of the first three nodes), over the unix socket. The private key is generated
 locally and stored only in FILE. Revoke the certificate with `fabricctl user revoke`.")]
     Create(UserArgs),
+    /// Issue a new key and certificate with a user's role and domains, also after expiry
+    #[command(after_help = "Examples:
+  fabricctl user renew bob --ttl 30d --out bob.pem --force
+
+Run this on an anchor, over the unix socket. Earlier certificates stay valid until they expire.")]
+    Renew {
+        /// The user
+        name: Label,
+
+        /// Lifetime, such as 8h or 30d; at most 90d
+        #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+
+        /// Output file for the key, certificate and cluster roots (PEM, mode 0600)
+        #[arg(long, value_name = "FILE", default_value = "NAME.pem")]
+        out: PathBuf,
+
+        /// Overwrite FILE if it exists
+        #[arg(long)]
+        force: bool,
+    },
     /// List the valid certificates
     #[command(after_help = "Examples:\n  fabricctl user list")]
     List,
@@ -53,7 +74,7 @@ pub struct UserArgs {
     /// User name, recorded as the author of changes
     pub name: Label,
 
-    /// What the user may do [default: admin]
+    /// What the user may do [default: a known user's role and domains, or else admin]
     #[arg(long, value_enum, ignore_case = true)]
     pub role: Option<UserRole>,
 

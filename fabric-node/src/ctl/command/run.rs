@@ -11,6 +11,7 @@ use std::path::Path;
 
 use membership::id::Label;
 use overlay::object::Kind;
+use overlay::text::escape;
 
 use super::user::{self, Created};
 use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, watch};
@@ -25,7 +26,7 @@ use crate::api::types::{
 use crate::ctl::args::{
     Api, AttachArgs, CaCommand, Cli, Command, CompareArgs, ConflictsArgs, ConflictsCommand, DiffArgs, EndpointCommand,
     FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, ListArgs, NamedArgs, NodeCommand, Output, QuarantineCommand,
-    ResolveArgs, RollbackArgs, TokenCommand, UserCommand,
+    ResolveArgs, RollbackArgs, TokenCommand, UserArgs, UserCommand,
 };
 use crate::ctl::client::Client;
 use crate::ctl::error::Problem;
@@ -47,6 +48,12 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         out,
         err,
     };
+    if let (Client::Unix(_), Some(file)) = (&session.client, &cli.identity) {
+        session.warn(&[format!(
+            "the identity {} is ignored, because the local socket grants full access; to use it, add --api https://HOST",
+            file.display()
+        )])?;
+    }
     match cli.command {
         Command::Status { wait: false, .. } => session.status().await,
         Command::Status { wait: true, timeout } => {
@@ -217,13 +224,17 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&answer, |it| format!("user {} revoked", it.name))?;
             session.warn(&answer.warnings)
         }
-        Command::User(UserCommand::Create(mut args)) => {
-            if args.out == Path::new("NAME.pem") {
-                args.out = format!("{}.pem", args.name).into();
-            }
-            let created = user::create(&session.client, &args).await?;
-            session.show(&created, Created::text)?;
-            session.warn(&user::warnings(&session.client, &args).await)
+        Command::User(UserCommand::Create(args)) => session.issue(args, false).await,
+        Command::User(UserCommand::Renew { name, ttl, out, force }) => {
+            let args = UserArgs {
+                name,
+                role: None,
+                domains: Vec::new(),
+                ttl,
+                out,
+                force,
+            };
+            session.issue(args, true).await
         }
         // Handled above, because they need no daemon.
         Command::Completions { .. }
@@ -339,6 +350,12 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         self.warn(&answer.warnings)
     }
 
+    async fn issue(&mut self, args: UserArgs, renew: bool) -> Result<(), Problem> {
+        let created = user::create(&self.client, args, renew).await?;
+        self.show(&created, Created::text)?;
+        self.warn(&created.warnings)
+    }
+
     async fn load_function(&mut self, args: FunctionArgs) -> Result<(), Problem> {
         let load = FunctionLoad {
             domain: args.function.domain.to_string(),
@@ -358,7 +375,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
 
     fn warn(&mut self, warnings: &[String]) -> Result<(), Problem> {
         for warning in warnings {
-            writeln!(self.err, "fabricctl: warning: {warning}")?;
+            writeln!(self.err, "fabricctl: warning: {}", escape(warning))?;
         }
         Ok(())
     }
