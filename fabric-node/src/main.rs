@@ -25,7 +25,7 @@ async fn run() -> ExitCode {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
             // If standard error is closed, there is nowhere to report that.
-            let _closed = std::io::stderr().write_all(failure.text().as_bytes());
+            let _closed = std::io::stderr().write_all(overlay::text::escape(&failure.text()).as_bytes());
             failure.exit.into()
         }
     }

@@ -19,7 +19,7 @@ export const svg = (tag, attributes = {}, ...children) =>
  */
 export function fill(parent, ...children) {
     const key = parent.querySelector(":focus")?.getAttribute("data-key");
-    parent.replaceChildren(...children.flatMap((child) => child || []));
+    parent.replaceChildren(...children.flatMap((child) => (child && (typeof child === "string" ? escaped(child) : child)) || []));
     if (!key) return;
     /** @type {HTMLElement | null} */
     const replacement = parent.querySelector(`[data-key="${CSS.escape(key)}"]`);
@@ -30,8 +30,16 @@ export function fill(parent, ...children) {
 function build(element, attributes, children) {
     for (const [name, value] of Object.entries(attributes)) {
         if (typeof value === "function") element.addEventListener(name.slice("on".length), value);
-        else if (value !== false && value !== undefined) element.setAttribute(name, String(value));
+        else if (value !== false && value !== undefined) element.setAttribute(name, escaped(String(value)));
     }
     fill(element, ...children);
     return element;
+}
+
+/**
+ * Shows the characters that could hide or reverse text as escape sequences.
+ * @type {(text: string) => string}
+ */
+function escaped(text) {
+    return text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }

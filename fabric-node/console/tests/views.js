@@ -125,6 +125,15 @@ browserSuite("views", () => {
         await see(page, ".box.Dropped", "fab3");
     });
 
+    pageTest("control characters are escaped", async (page) => {
+        const metadata = { sshKeys: ["a\u202eb"], userData: "c\u009bd" };
+        await rewrite(page, "**/v1/domains/shop/Endpoint", (objects) =>
+            objects.map((object) => ({ ...object, spec: { ...object.spec, metadata, description: "e\u2067f" } })));
+        await page.goto("#/topology?domain=shop&selected=Endpoint/backup");
+        await see(page, "aside p", "e\\u2067f");
+        assert.doesNotMatch(await page.content(), /[\u202e\u009b\u2067]/);
+    });
+
     pageTest("markup stays text in details and diffs", async (page) => {
         const markup = '<img src="x" onerror="alert(1)"><script>alert(2)</script><b>&amp;</b>';
         for (const description of ["plain", markup]) {

@@ -3,7 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use overlay::text::escape;
+
 use super::args::Output;
+use super::output::show;
 use crate::api::types::error::{ApiError, Code, Detail};
 use crate::exit::Exit;
 
@@ -32,12 +35,12 @@ pub enum Problem {
     },
     /// An `https` address was given without an identity file.
     #[error(
-        "{0} needs --identity FILE (or FABRIC_IDENTITY): make one with `fabricctl user create NAME --out FILE` on an anchor, \
+        "{0} needs --identity FILE (or FABRIC_IDENTITY): make one with `fabricctl user create NAME --role ROLE` on an anchor, \
          by default one of the first three nodes"
     )]
     NoIdentity(String),
     /// The identity is invalid, expired or inaccessible.
-    #[error("{path}: {why}; make another one with `fabricctl user create NAME --out FILE` on an anchor")]
+    #[error("{path}: {why}; get a new one with `fabricctl user renew NAME --out FILE` on an anchor")]
     Identity {
         /// The identity file.
         path: PathBuf,
@@ -54,7 +57,7 @@ pub enum Problem {
     },
     /// The node rejected the client's certificate.
     #[error(
-        "{api} refused the identity: {why}; make another one with `fabricctl user create NAME --out FILE` on an anchor of \
+        "{api} refused the identity: {why}; get a new one with `fabricctl user renew NAME --out FILE` on an anchor of \
          its cluster"
     )]
     NotLetIn {
@@ -162,10 +165,8 @@ impl Problem {
         let shown = match output {
             _ if text.is_empty() => None,
             Output::Table | Output::Wide | Output::Name => None,
-            Output::Json => serde_json::to_string_pretty(&self.to_api_error())
-                .ok()
-                .map(|json| json + "\n"),
-            Output::Yaml => serde_norway::to_string(&self.to_api_error()).ok(),
+            Output::Json => show::json(&self.to_api_error()).ok(),
+            Output::Yaml => show::yaml(&self.to_api_error()).ok(),
         };
         shown.unwrap_or(text)
     }
@@ -173,7 +174,7 @@ impl Problem {
     /// The text for standard error; empty after a broken pipe on standard output.
     #[must_use]
     pub fn text(&self) -> String {
-        match self {
+        escape(&match self {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => String::new(),
             Self::Api(error) if !error.details.is_empty() => {
                 let lines: Vec<String> = error
@@ -184,7 +185,7 @@ impl Problem {
                 format!("fabricctl: {error}\n{}\n", lines.join("\n"))
             }
             other => format!("fabricctl: {other}\n"),
-        }
+        })
     }
 }
 

@@ -1,5 +1,8 @@
 //! Log lines on standard error, as text or JSON. Types that hold secrets do not show them in `Debug`.
 
+use std::io::{self, Write};
+
+use overlay::text::escape;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::set_global_default;
 use tracing_log::{AsLog as _, LogTracer};
@@ -18,7 +21,7 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
         .map_err(|error| format!("log.level {:?}: {error}", log.level))?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| EscapedStderr)
         // Ignore write errors: reporting them on the same standard error would panic.
         .log_internal_errors(false);
     let started = match log.format {
@@ -30,6 +33,20 @@ pub(super) fn start(log: &Log) -> Result<(), String> {
     let bridge = LogTracer::builder().ignore_all(["netlink_proto", "genetlink", "nl_wireguard"]);
     let bridged = bridge.with_max_level(LevelFilter::current().as_log()).init();
     bridged.map_err(|error| error.to_string())
+}
+
+/// Escapes the characters in users' text that would control a terminal. Each write is a whole log line.
+struct EscapedStderr;
+
+impl Write for EscapedStderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(escape(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }
 
 /// Checks that each bare word is a level. A misspelt level would be taken as a target and silence everything else.

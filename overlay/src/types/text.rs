@@ -27,7 +27,27 @@ pub fn decode(bytes: Vec<u8>) -> Option<String> {
 /// Whether a character can move the cursor, break the line or reverse the text around it.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes the unprintable characters of a whole output, except line feeds and tabs. JSON keeps its meaning.
+#[must_use]
+pub fn escape(text: &str) -> String {
+    escape_with(text, "\\u")
+}
+
+/// Like [`escape`], with `prefix` before the four hexadecimal digits.
+#[must_use]
+pub fn escape_with(text: &str, prefix: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match is_unprintable(c) && !matches!(c, '\n' | '\t') {
+            true => escaped += &format!("{prefix}{:04x}", u32::from(c)),
+            false => escaped.push(c),
+        }
+    }
+    escaped
 }
 
 /// Escapes and shortens text for a message.

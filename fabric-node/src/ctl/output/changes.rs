@@ -143,7 +143,7 @@ fn manifest(domain: &str, kind: &str, name: &str, spec: Option<&Value>) -> Strin
         name,
         spec,
     };
-    serde_norway::to_string(&manifest).unwrap_or_default()
+    super::show::yaml(&manifest).unwrap_or_default()
 }
 
 pub(crate) fn rolled_back(done: &RolledBack) -> String {

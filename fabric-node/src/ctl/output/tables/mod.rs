@@ -367,9 +367,7 @@ fn quota(usage: &[QuotaUsage]) -> String {
 }
 
 fn manifest(spec: &serde_json::Value) -> String {
-    let spec = serde_norway::to_string(spec).unwrap_or_default();
-    let spec: String = spec.lines().map(|line| printable(line) + "\n").collect();
-    section("Spec", &spec)
+    section("Spec", &super::show::yaml(spec).unwrap_or_default())
 }
 
 fn applied_on(programmed: &Programmed) -> String {
