@@ -1,6 +1,8 @@
 //! Keeps a domain within its share of the maps that all domains fill.
 
-use datapath_common::{DOMAIN_ALLOW, Domain};
+use std::collections::BTreeSet;
+
+use datapath_common::{DOMAIN_ALLOW, Domain, PORT_APPLIANCE, SEGMENT_ENCRYPTED, SEGMENT_ENCRYPTED_ONLY};
 
 use crate::error::Error;
 use crate::table::registry::{Entry, Operation, Size, Tables};
@@ -66,40 +68,56 @@ impl Growth<'_> {
         result
     }
 
-    /// An outdated policy must not stay in force, or a tenant could evade a new protected one by exceeding its share.
-    fn deny_if_outdated(&self) -> impl Iterator<Item = Operation> {
-        let outdated = self
-            .before
-            .domains
-            .iter()
-            .filter(|(id, old)| self.after.domains.get(id) != Some(old));
-        outdated.flat_map(|(&id, old)| {
-            let denying = Domain {
-                flags: old.flags & !DOMAIN_ALLOW,
-                egress_rules: 0,
-                ingress_rules: 0,
-                ..*old
-            };
-            [Operation::Put(Entry::Domain(id, denying)), Operation::Bump(old.slot)]
-        })
-    }
-
     /// A missing entry only makes its target unreachable. A set must be complete, so without it the update ends after
     /// its removals.
     fn remove_insertions(&self, table: &str, count: usize, operations: &mut Vec<Operation>) {
         let inserts =
             |it: &Operation| matches!(it, Operation::Put(it) if it.table() == table && !self.all.has(it.key()));
         if operations.iter().any(|it| inserts(it) && it.set_member().is_some()) {
-            let mut sets_begun = false;
+            let (mut sets_begun, denials) = (false, deny_if_outdated(self.all, operations));
             operations.retain(|it| {
                 sets_begun |= it.set_member().is_some();
                 !sets_begun || matches!(it, Operation::Bump(_))
             });
-            return operations.extend(self.deny_if_outdated());
+            return operations.extend(denials);
         }
         let mut room = operations.iter().filter(|it| inserts(it)).count().saturating_sub(count);
         operations.retain(|it| !inserts(it) || room.checked_sub(1).inspect(|left| room = *left).is_some());
     }
+}
+
+/// Denies a domain's traffic if abandoning `operations` would leave its former policy, labels, encryption or appliance
+/// ports in force. Otherwise a tenant could evade a change by exceeding its share.
+pub(crate) fn deny_if_outdated(installed: &Tables, operations: &[Operation]) -> Vec<Operation> {
+    const ENCRYPTION: u32 = SEGMENT_ENCRYPTED | SEGMENT_ENCRYPTED_ONLY;
+    let outdated = operations.iter().filter_map(|operation| match *operation {
+        Operation::Put(Entry::Domain(id, _)) => Some(id),
+        Operation::Put(Entry::Segment(vni, new)) => {
+            let old = installed.segments.get(&vni)?;
+            (new.flags & !old.flags & ENCRYPTION != 0).then_some(old.domain)
+        }
+        Operation::Put(Entry::Station(key, new)) => {
+            let domain = installed.segments.get(&key.vni)?.domain;
+            (installed.stations.get(&key)?.groups != new.groups).then_some(domain)
+        }
+        Operation::Put(Entry::Port(ifindex, new)) => {
+            let old = installed.ports.get(&ifindex)?;
+            (new.flags & !old.flags & PORT_APPLIANCE != 0).then_some(old.domain)
+        }
+        _ => None,
+    });
+    let outdated = BTreeSet::from_iter(outdated).into_iter();
+    let denials = outdated.filter_map(|id| {
+        let old = installed.domains.get(&id)?;
+        let denying = Domain {
+            flags: old.flags & !DOMAIN_ALLOW,
+            egress_rules: 0,
+            ingress_rules: 0,
+            ..*old
+        };
+        Some([Operation::Put(Entry::Domain(id, denying)), Operation::Bump(old.slot)])
+    });
+    denials.flatten().collect()
 }
 
 #[cfg(test)]
@@ -142,7 +160,14 @@ mod tests {
         };
         let mut changed = wanted.clone();
         changed.rules.pop().expect("a rule");
-        assert_eq!([&wanted, &changed].map(rules_in_force), [None, Some((0, 0))]);
+        let (mut encrypted, mut relabelled) = (wanted.clone(), wanted.clone());
+        encrypted.encryption = overlay::object::domain::Encryption::Required;
+        relabelled.stations.values_mut().next().expect("an endpoint").identity += 1;
+        assert_eq!(rules_in_force(&wanted), None);
+        assert_eq!(
+            [&changed, &encrypted, &relabelled].map(rules_in_force),
+            [Some((0, 0)); 3]
+        );
     }
 
     #[test]

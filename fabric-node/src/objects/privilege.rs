@@ -1,11 +1,14 @@
 //! Checks that a user with the editor role may make a change. This runs before admission, whose errors may reveal other
 //! domains.
 
+use std::collections::BTreeSet;
+
 use membership::id::{Label, Scope};
 use membership::record::{Intent, Key};
-use overlay::admission::privilege::{needs_admin, protecting_chain};
+use overlay::admission::privilege::{changes_host_routes, needs_admin, protecting_chain};
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::object::{Kind, Spec};
+use overlay::view::fact::{Attachment, Binding, Content as _, FactKind};
 
 use super::store::ObjectStore;
 use crate::api::backend::Author;
@@ -26,8 +29,14 @@ pub(super) fn check<'a>(
         let old = contents.get(kind, name);
         let what = match protecting_chain(contents, kind, name) {
             Some(chain) if old.as_ref() != new => Some(format!("what the protected Chain {chain} uses")),
-            _ if has_protected_conflict(store, domain, kind, name) => Some("protected objects".to_owned()),
-            _ => needs_admin(contents, old.as_ref(), new).map(str::to_owned),
+            _ if new.is_some_and(|new| changes_host_routes(contents, name, new, || host_ports(store, domain))) => {
+                Some("the routes that a host gets through its host port".to_owned())
+            }
+            _ => conflicting_versions(store, domain, kind, name)
+                .iter()
+                .find_map(|version| needs_admin(contents, Some(version), new))
+                .or_else(|| needs_admin(contents, old.as_ref(), new))
+                .map(str::to_owned),
         };
         if let Some(what) = what {
             let message = format!(
@@ -40,11 +49,28 @@ pub(super) fn check<'a>(
     Ok(())
 }
 
-/// Whether an object has concurrent versions of which one is protected. Any write would replace that version.
-fn has_protected_conflict(store: &ObjectStore, domain: &Label, kind: Kind, name: &Label) -> bool {
+/// The versions of an object that has concurrent ones. A write replaces them all.
+fn conflicting_versions(store: &ObjectStore, domain: &Label, kind: Kind, name: &Label) -> Vec<Spec> {
     store.membership.read(|replica| {
-        let versions = replica.intent(&Scope::Domain(domain.clone()), &kind.key(name));
-        versions.is_some_and(|it| it.all().count() > 1 && it.all().any(is_protected))
+        let siblings = replica.intent(&Scope::Domain(domain.clone()), &kind.key(name));
+        let versions = siblings
+            .filter(|it| it.all().count() > 1)
+            .into_iter()
+            .flat_map(|it| it.all());
+        versions
+            .filter_map(|it| Spec::decode(kind, it.body.as_ref()?).ok())
+            .collect()
+    })
+}
+
+/// The endpoints that hosts have attached as their host ports.
+fn host_ports(store: &ObjectStore, domain: &Label) -> BTreeSet<Label> {
+    store.membership.read(|replica| {
+        let scope = Scope::Domain(domain.clone());
+        let attachments = replica.facts(&scope).filter(|it| FactKind::Attachment.matches(&it.key));
+        let is_host_port = |body| Attachment::decode(body).is_ok_and(|it| it.binding == Binding::Host);
+        let host_ports = attachments.filter(|it| it.body.as_ref().is_some_and(is_host_port));
+        host_ports.filter_map(|it| it.key.name.parse().ok()).collect()
     })
 }
 

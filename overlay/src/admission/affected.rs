@@ -26,7 +26,7 @@ pub(super) fn balancers<'a>(
             }
             Kind::LoadBalancer => {
                 for spec in [before, after].iter().filter_map(|it| it.balancers.get(name)) {
-                    addresses.extend(spec.addresses.iter().copied());
+                    addresses.extend(spec.all_addresses());
                     node_ports.extend(spec.ports.iter().filter_map(|it| it.node_port));
                 }
             }
@@ -40,9 +40,9 @@ pub(super) fn balancers<'a>(
         .filter(|(_, name)| given.contains(&(Kind::Endpoint, name)));
     addresses.extend(claimed.map(|((_, address), _)| *address));
     let shares = |spec: &LoadBalancerSpec| {
-        let mut used = spec.addresses.iter().chain(spec.backends.addresses.iter());
+        let mut used = spec.all_addresses().chain(spec.backends.addresses.iter().copied());
         let mut ports = spec.ports.iter().filter_map(|it| it.node_port);
-        used.any(|it| addresses.contains(it)) || ports.any(|it| node_ports.contains(&it))
+        used.any(|it| addresses.contains(&it)) || ports.any(|it| node_ports.contains(&it))
     };
     let affected = after
         .balancers

@@ -32,6 +32,8 @@ pub struct Catalogue {
     pub disjoint_subnets: bool,
     /// The cluster is too old for more than 1,024 rules or 256 selectors in a domain.
     pub small_policies: bool,
+    /// The apply is a platform's, which may isolate its workloads beyond the domain's limit on rules.
+    pub may_isolate: bool,
     /// Pool addresses that another node may be giving to a floating IP. They are chosen only if no other is free.
     pub contested: BTreeSet<IpAddr>,
     /// Tunnel and advertised addresses of all nodes.

@@ -335,6 +335,14 @@ impl<'a> Rules<'a> {
         for &address in spec.addresses.iter() {
             self.frontend_address(spec, address)
                 .map_err(|fault| ("spec.addresses", fault))?;
+        }
+        for &address in spec.intercept.iter() {
+            let is_own =
+                self.lookup.subnets(address).next().is_some() || self.pools.overlapping(address).next().is_some();
+            let fault = Fault::Field("it takes unicast addresses outside the domain's subnets and pools");
+            require(!is_own && unusable_address(address).is_none(), "spec.intercept", fault)?;
+        }
+        for address in spec.all_addresses() {
             for port in spec.ports.iter() {
                 if let Some(other) = self.ports.insert((address, port.protocol, port.port), name) {
                     let fault = match other == name {
@@ -351,7 +359,7 @@ impl<'a> Rules<'a> {
             }
         }
         let usable = |backend: &IpAddr| {
-            spec.addresses.iter().any(|it| it.is_ipv4() == backend.is_ipv4())
+            spec.all_addresses().any(|it| it.is_ipv4() == backend.is_ipv4())
                 && (self.lookup.subnets(*backend).next().is_some() || self.owners.contains_key(backend))
         };
         spec.backends
@@ -475,9 +483,14 @@ fn gateway_fields(spec: &GatewaySpec) -> Checked {
 
 fn balancer_fields(spec: &LoadBalancerSpec) -> Checked {
     require(
-        !spec.addresses.is_empty(),
+        spec.all_addresses().next().is_some(),
         "spec.addresses",
         Fault::Field("at least one is required"),
+    )?;
+    require(
+        spec.intercept.is_empty() || spec.network.is_some(),
+        "spec.network",
+        Fault::Field("`intercept` requires it"),
     )?;
     require(
         !spec.ports.is_empty(),

@@ -147,7 +147,7 @@ fn admit_domain(
     }
     let (after, holders) = fill::fill(domain, before, part, vnis, &catalogue.contested);
     let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, catalogue);
-    refusals.extend(quota::check(before, &after, part, catalogue.small_policies));
+    refusals.extend(quota::check(before, &after, part, catalogue));
     let outside = edge::Outside {
         nodes: &catalogue.node_addresses,
         externals,

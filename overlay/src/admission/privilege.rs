@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::contents::Contents;
 use crate::object::definition::Definition as _;
-use crate::object::{ChainSpec, Kind, SecurityPolicySpec, Spec};
+use crate::object::router::Target;
+use crate::object::{ChainSpec, EndpointSpec, Kind, SecurityPolicySpec, Spec};
 
 /// Returns the first admin-only setting that differs between `old` and `new`. An argument is `None` if the object does
 /// not exist.
@@ -23,6 +24,50 @@ pub fn needs_admin(_contents: &Contents, old: Option<&Spec>, new: Option<&Spec>)
         .chain(&new)
         .find(|it| !old.contains(it) || !new.contains(it))
         .map(|(what, _)| *what)
+}
+
+/// Whether writing an object would route more of a host's own traffic into the domain. `attached` yields the host ports
+/// that no `binding` declares.
+pub fn changes_host_routes(
+    contents: &Contents,
+    name: &Label,
+    new: &Spec,
+    attached: impl Fn() -> BTreeSet<Label>,
+) -> bool {
+    let is_bound = |spec: &EndpointSpec| spec.binding.as_ref().is_some_and(|it| it.host);
+    let has_host_port = |networks: &[&Label]| {
+        let attached = attached();
+        let mut endpoints = contents.endpoints.iter();
+        endpoints.any(|(name, it)| (is_bound(it) || attached.contains(name)) && networks.contains(&&it.network))
+    };
+    match (contents.get(new.kind(), name), new) {
+        (Some(Spec::Endpoint(old)), Spec::Endpoint(new)) => {
+            old.network != new.network && (is_bound(&old) || attached().contains(name))
+        }
+        // A router may already list a network that does not exist yet.
+        (old, Spec::Network(new)) => {
+            let is_old = |subnet| matches!(&old, Some(Spec::Network(old)) if old.subnets.iter().any(|it| it == subnet));
+            let routers = contents.routers.values().filter(|it| it.networks.contains(name));
+            let joined = Vec::from_iter(routers.flat_map(|it| it.networks.iter()).chain([name]));
+            !new.subnets.iter().all(is_old) && has_host_port(&joined)
+        }
+        (old, Spec::Router(new)) => {
+            let old = if let Some(Spec::Router(old)) = old {
+                Some(old)
+            } else {
+                None
+            };
+            let mut routed = new.routes.iter().filter(|(_, target)| **target != Target::Blackhole);
+            let is_routed = |prefix| {
+                old.as_ref()
+                    .is_some_and(|it| matches!(it.routes.get(prefix), Some(Target::Via(_))))
+            };
+            let is_joined = |network| old.as_ref().is_some_and(|it| it.networks.contains(network));
+            !(routed.all(|(prefix, _)| is_routed(prefix)) && new.networks.iter().all(is_joined))
+                && has_host_port(&Vec::from_iter(new.networks.iter()))
+        }
+        _ => false,
+    }
 }
 
 impl Spec {

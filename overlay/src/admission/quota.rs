@@ -1,10 +1,12 @@
 //! Checks a domain's size against its quota and the datapath's limits. A domain that is over a limit may make any
 //! change that does not add to the excess.
 
+use super::catalogue::Catalogue;
 use super::contents::Contents;
 use super::refusal::{Refusal, Rule};
 use crate::compile::ruleset::Size;
-use crate::object::{Kind, Object};
+use crate::object::policy::{self, Action, Traffic};
+use crate::object::{Kind, Object, Spec};
 
 /// A domain's use of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +56,15 @@ pub(super) fn check(
     before: &Contents,
     after: &Contents,
     part: &[(usize, &Object)],
-    small_policies: bool,
+    catalogue: &Catalogue,
 ) -> Vec<Refusal> {
+    // Refusing a platform's isolation would leave its workloads open.
+    let isolates = |(_, object): &(usize, &Object)| {
+        let denies_all =
+            |it: &policy::Rule| it.action == Action::Deny && it.peer.is_none() && it.traffic == Traffic::Any;
+        matches!(&object.spec, Spec::SecurityPolicy(it) if it.rules.all().count() <= 2 && it.rules.all().all(denies_all))
+    };
+    let is_isolation = catalogue.may_isolate && part.iter().all(isolates);
     let last_changed = |kind| {
         let mut of_kind = part.iter().rev().filter(|(_, it)| it.kind() == kind);
         let is_new = |(_, it): &&(usize, &Object)| before.get(kind, &it.name).is_none();
@@ -63,7 +72,9 @@ pub(super) fn check(
         Some(of_kind.clone().find(is_new).or_else(|| of_kind.find(differs))?.0)
     };
     let exceeded = usage(before).into_iter().zip(usage(after)).filter_map(|(old, new)| {
-        let limit = new.limit.filter(|limit| new.used > old.used.max(*limit as usize))?;
+        let limit = new
+            .limit
+            .filter(|limit| new.used > old.used.max(*limit as usize) && !is_isolation)?;
         let rule = Rule::QuotaExceeded {
             resource: new.resource,
             wanted: new.used,
@@ -82,9 +93,11 @@ pub(super) fn check(
         };
         let all = |it: &Contents| Size::of(it.policies.values());
         let unprotected = |it: &Contents| Size::of(it.policies.values().filter(|it| !it.protected));
-        let rule = grows_over(Size::MAX, all).or_else(|| grows_over(Size::UNPROTECTED_MAX, unprotected));
+        let rule = grows_over(Size::MAX, all)
+            .or_else(|| grows_over(Size::UNPROTECTED_MAX, unprotected).filter(|_| !is_isolation));
         let before_7 = || {
-            small_policies
+            catalogue
+                .small_policies
                 .then(|| grows_over(Size::MAX_BEFORE_7, all))?
                 .map(|_| Rule::TooManyRulesBefore7)
         };

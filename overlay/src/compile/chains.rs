@@ -103,8 +103,17 @@ pub(super) fn select(
     let steps = || view.chains.values().flat_map(|it| it.steps.iter());
     for (name, endpoint) in endpoints.iter().take_while(|_| !view.chains.is_empty()) {
         let appliance = steps().flat_map(ChainStep::appliance_ports).any(|it| it == name);
+        // An editor can make any endpoint an appliance port, so only an admin's chain exempts it from protected ones.
+        let protected = || {
+            view.chains
+                .values()
+                .filter(|it| it.protected)
+                .flat_map(|it| it.steps.iter())
+        };
+        let exempt = appliance && protected().flat_map(ChainStep::appliance_ports).any(|it| it == name);
         let selected_by = [ChainDirection::Egress, ChainDirection::Ingress].map(|opposite| {
-            let chains = view.chains_of(endpoint.labels, opposite).filter(|_| !appliance);
+            let chains = view.chains_of(endpoint.labels, opposite);
+            let chains = chains.filter(|(_, it)| !appliance || it.protected && !exempt);
             if chains.clone().map(|(_, it)| it.steps.len()).sum::<usize>() > STEPS_MAX {
                 report.endpoint(name, &Cause::TooManySteps);
             }

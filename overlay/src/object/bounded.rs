@@ -29,6 +29,10 @@ impl<T, const MAX: usize> Bounded<T, MAX> {
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.0.iter_mut()
     }
+
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
+        self.0 = std::mem::take(&mut self.0).into_iter().filter(keep).collect();
+    }
 }
 
 impl<T, const MAX: usize> TryFrom<Vec<T>> for Bounded<T, MAX> {

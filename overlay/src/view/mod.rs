@@ -212,7 +212,8 @@ impl View {
         }
     }
 
-    /// Reads the Domain's shown version. The default policy becomes deny unless all versions allow.
+    /// Reads the Domain's shown version. Of concurrent versions, the strictest default policy, encryption and signers
+    /// apply, so that an editor's write on another node cannot undo an admin's.
     fn read_domain(&mut self, versions: &[&Intent]) -> Option<DomainSpec> {
         let shown = versions.first()?;
         match self.decode_version(Kind::Domain, &self.domain.clone(), shown)? {
@@ -220,6 +221,14 @@ impl View {
                 self.stamp = shown.stamp;
                 if versions.iter().any(|version| denies(version)) {
                     spec.default_policy = DefaultPolicy::Deny;
+                }
+                for body in versions[1..].iter().filter_map(|it| it.body.as_ref()) {
+                    if let Ok(Spec::Domain(other)) = Spec::decode(Kind::Domain, body) {
+                        if other.encryption > spec.encryption {
+                            (spec.encryption, spec.encapsulation) = (other.encryption, other.encapsulation);
+                        }
+                        spec.trusted_signers.retain(|it| other.trusted_signers.contains(it));
+                    }
                 }
                 Some(spec)
             }

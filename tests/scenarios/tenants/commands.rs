@@ -217,3 +217,32 @@ pub(super) fn spellings(lab: &Lab) -> Result<()> {
     shell.exits(1, "user revoke nobody", &["nobody"])?;
     shell.ok("delete domain habit --cascade").map(drop)
 }
+
+pub(super) fn escapes(lab: &Lab) -> Result<()> {
+    let shell = Shell::root(lab)?;
+    let spec = r#"network: lan, description: "a\u202eb", metadata: {sshKeys: ["ssh-ed25519 AAAAC3Nza c\u202ed"], userData: "e\u009b2J\n\u2067f\\x00\n"}"#;
+    shell.apply(&manifest("text", 1, "web"))?;
+    let before = shell.json("get endpoint text/e0")?["version"].take();
+    shell.apply(&document("Endpoint", "text", "e0", spec))?;
+    let diff = format!("diff -d text --at {}", before.as_str().context("no version")?);
+    for line in [
+        "get endpoint text/e0",
+        "get all -d text",
+        "describe endpoint text/e0",
+        "history -d text",
+        &diff,
+    ] {
+        for format in ["table", "wide", "json", "yaml"] {
+            let text = shell.exits(0, &format!("{line} -o {format}"), &[])?;
+            ensure!(
+                !text.contains(['\u{202e}', '\u{9b}', '\u{2067}']),
+                "{line} -o {format}: {text:?}"
+            );
+        }
+    }
+    for format in ["json", "yaml"] {
+        shell.write("export", shell.ok(&format!("get endpoint text/e0 -o {format}"))?)?;
+        shell.exits(0, "apply -f export", &["unchanged"])?;
+    }
+    shell.exits(2, "apply -f a\u{202e}b", &["a\\u202eb"]).map(drop)
+}

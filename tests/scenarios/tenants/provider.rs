@@ -69,6 +69,15 @@ pub(super) fn quotas(lab: &Lab) -> Result<()> {
         editor.write("m.yaml", document(kind, "capped", "more", spec))?;
         editor.exits(REFUSED, "apply -f m.yaml", &["quota", resource])?;
     }
+    let isolation = "appliesTo: {}, ingress: [{action: deny}], egress: [{action: deny}]";
+    for (shell, spec, code) in [
+        (&editor, isolation, REFUSED),
+        (&root, &isolation.replacen("deny", "allow", 1), REFUSED),
+        (&root, isolation, 0),
+    ] {
+        shell.write("m.yaml", document("SecurityPolicy", "capped", "isolation", spec))?;
+        shell.exits(code, "apply --dry-run --owner platform -f m.yaml", &[])?;
+    }
     editor.write("m.yaml", domain("networks: 9"))?;
     editor.exits(DENIED, "apply -f m.yaml", &["spec.quota"])?;
     // A tenant's own manifest does not state the quota.

@@ -1,4 +1,6 @@
-//! The limits of the editor role, and certificate revocation.
+//! The limits of the editor role, and the lifetime of certificates.
+
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
@@ -127,4 +129,91 @@ pub(super) fn revoke(lab: &Lab) -> Result<()> {
     Shell::root(lab)?
         .exits(0, "user create rita --role Viewer -d bleu", &texts)
         .map(drop)
+}
+
+pub(super) fn renew(lab: &Lab) -> Result<()> {
+    let (root, viewer) = (
+        Shell::root(lab)?,
+        Shell::user(lab, "vera --role viewer -d red --ttl 1s")?,
+    );
+    eventually("the certificate expires", || {
+        viewer.exits(DENIED, "get domains", &["expired", "user renew"])
+    })?;
+    // Another user's certificate makes the anchor delete expired records.
+    root.exits(
+        0,
+        "user create newton",
+        &["admin of all domains", "warning: newton is a new user"],
+    )?;
+    for line in [
+        "user renew vera --out user.pem",
+        "user create vera --out user.pem --force",
+    ] {
+        let text = root.exits(0, line, &["viewer of red"])?;
+        ensure!(!text.contains("warning"), "{text}");
+    }
+    root.exits(0, "--identity user.pem get domains", &["identity user.pem is ignored"])?;
+    root.ok("user create vera --role editor -d blue")?;
+    root.exits(0, "user renew vera --force", &["editor of blue"])?;
+    root.ok("user revoke vera")?;
+    root.exits(1, "user renew vera --force", &["unknown or revoked"])
+        .map(drop)
+}
+
+pub(super) fn open_connection(lab: &Lab) -> Result<()> {
+    let viewer = Shell::user(lab, "wanda --role viewer -d red --ttl 5s")?;
+    let mut watch = viewer
+        .fabricctl("get domains -w")?
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let ended = eventually("the watch ends with its certificate", || {
+        watch.try_wait()?.context("it runs")
+    });
+    watch.kill()?;
+    watch.wait()?;
+    ensure!(ended?.code() == Some(DENIED));
+    Ok(())
+}
+
+pub(super) fn reused_name(lab: &Lab) -> Result<()> {
+    let root = Shell::root(lab)?;
+    root.apply(&manifest("reused", 1, "secret"))?;
+    let version = root.json("get endpoint reused/e0")?["version"].take();
+    let version = version.as_str().context("no version")?;
+    root.ok("delete domain reused --cascade")?;
+    root.apply(&manifest("reused", 1, "web"))?;
+    let editor = Shell::user(lab, "nina --role editor -d reused")?;
+    let history = eventually("fab2 has the new objects", || {
+        editor.exits(0, "history -d reused -o json", &["web"])
+    })?;
+    ensure!(!history.contains("secret"), "{history}");
+    for line in ["diff -d reused --at", "rollback -d reused --dry-run --to"] {
+        editor.exits(DENIED, &format!("{line} {version}"), &["only an admin"])?;
+    }
+    root.exits(0, &format!("diff -d reused --at {version}"), &["secret"])
+        .map(drop)
+}
+
+/// A prefix that the domain routes would draw the host's own traffic, such as that to its name server.
+pub(super) fn host_routes(lab: &Lab) -> Result<()> {
+    let (root, editor) = (Shell::root(lab)?, Shell::user(lab, "hugo --role editor -d hosted")?);
+    let router = |spec: &str| document("Router", "hosted", "core", spec);
+    let network = |name, subnets: &str| document("Network", "hosted", name, &format!("subnets: [{subnets}]"));
+    root.apply(&(manifest("hosted", 2, "web") + &router("networks: [lan]")))?;
+    root.ok("endpoint attach hosted/e0 --host")?;
+    editor.apply(&network("apart", "10.50.0.0/24"))?;
+    for refused in [
+        router("networks: [lan], routes: [{prefix: 10.50.0.0/16, via: [10.2.0.3]}]"),
+        router("networks: [lan, apart]"),
+        network("lan", "10.2.0.0/16, 10.51.0.0/24"),
+        document("Endpoint", "hosted", "e0", "network: apart"),
+    ] {
+        editor.write("m.yaml", refused)?;
+        editor.exits(DENIED, "apply --dry-run -f m.yaml", &["host port"])?;
+    }
+    editor.apply(&router(
+        "networks: [lan], routes: [{prefix: 10.50.0.0/16, blackhole: true}]",
+    ))?;
+    root.ok("endpoint detach hosted/e0").map(drop)
 }

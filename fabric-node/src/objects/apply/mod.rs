@@ -209,6 +209,7 @@ fn plan_on_snapshot(
 ) -> Result<Vec<Plan>, ApiError> {
     let mut catalogue = store.views.with_catalogue(Catalogue::clone);
     catalogue.contested.clone_from(contested);
+    catalogue.may_isolate = owner.is_some() && !matches!(author, Author::Restricted(..));
     let mut objects = Vec::from_iter(documents.iter().map(|it| it.object.clone()));
     owner::keep_stored(&catalogue, &mut objects, owner);
     if let Author::Restricted(..) = author {

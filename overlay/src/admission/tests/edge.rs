@@ -72,6 +72,10 @@ LoadBalancer red x WEB, addresses: [10.0.0.100] | 10.0.0.100:80 is also used by 
 LoadBalancer red x WEB, addresses: [10.9.0.1] | in no subnet
 LoadBalancer red x WEB, addresses: [10.0.0.9], healthCheck: {type: http, path: '/a b'} | spec.healthCheck.path
 LoadBalancer red x addresses: [10.0.0.9], ports: [{port: 1}], backends: {addresses: [192.0.2.1]} | inside the domain
+LoadBalancer red x WEB, intercept: [198.51.100.1] | spec.network: `intercept` requires it
+LoadBalancer red x WEB, network: lan, intercept: [10.0.0.9] | outside the domain's subnets and pools
+LoadBalancer red x WEB, network: lan, intercept: [203.0.113.20] | outside the domain's subnets and pools
+LoadBalancer red x WEB, network: lan, intercept: [127.0.0.1] | unicast addresses
 Endpoint red x network: lan, addresses: [10.0.0.100] | conflicts with LoadBalancer lb
 Network red x subnets: [203.0.113.0/24] | conflicts with Gateway out";
 
