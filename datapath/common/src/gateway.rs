@@ -56,11 +56,13 @@ layouts! {
         inner: Address,
     }
 
-    /// Value of `HOST_ROUTES`, a trie of the host's routes and all nodes' addresses.
+    /// Value of `HOST_ROUTES`, a trie of the host's routes and all nodes' addresses. `RouteKey::router` is 0 for the main
+    /// table, [`RULE_TABLES`], or a table that the host's routing rules have been flattened into.
     HostRoute {
         /// A hash of the interface's name.
         interface: u64,
         /// The interface; 0 if the destination is unreachable. For an address of this host, the interface that has it.
+        /// Under [`RULE_TABLES`], the table.
         ifindex: u32,
         /// MTU of the route.
         mtu: u32,
@@ -70,7 +72,7 @@ layouts! {
         first_port: u32,
         /// The host's source address.
         source: Address,
-        /// With `HOST_ROUTE_MULTIPATH`: the next hop on that interface.
+        /// The next hop on that interface, unless the destination is on the link.
         next_hop: Address,
     }
 
@@ -141,6 +143,20 @@ pub const HOST_ROUTE_ON_LINK: u32 = 2;
 pub const HOST_ROUTE_MULTIPATH: u32 = 4;
 /// This node announces the prefix by BGP.
 pub const HOST_ROUTE_ANNOUNCED: u32 = 8;
+/// The interface has no Ethernet headers.
+pub const HOST_ROUTE_BARE: u32 = 16;
+/// The route is in a table other than the main one.
+pub const HOST_ROUTE_BY_RULE: u32 = 32;
+
+/// The part of `HOST_ROUTES` that gives mode `host` its table, by [`traffic_key`]. Without an entry it is the main table.
+pub const RULE_TABLES: u32 = u32::MAX;
+
+/// An IP protocol and a destination port in the form of an IPv4 address, so that prefixes can cover port ranges.
+#[must_use]
+#[inline(always)]
+pub const fn traffic_key(protocol: u8, port: u16) -> u32 {
+    (protocol as u32) << 16 | port as u32
+}
 
 /// `Actions::exit`: send on the interface `Flow::target`, with the MAC addresses `Flow::leaves`.
 pub const EXIT_LINK: u32 = 1;
@@ -153,3 +169,5 @@ pub const EXIT_HAIRPIN: u32 = 3;
 pub const EXIT_NEXT_HOP: u32 = 4;
 /// `Actions::exit`: send to a next hop in `LEARNED_ROUTES`.
 pub const EXIT_LEARNED: u32 = 5;
+/// `Actions::exit`: like [`EXIT_NEXT_HOP`], for a route with [`HOST_ROUTE_BY_RULE`].
+pub const EXIT_BY_RULE: u32 = 6;

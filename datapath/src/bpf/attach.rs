@@ -86,6 +86,15 @@ impl Hook {
         }
     }
 
+    /// Its stub for an interface without Ethernet headers, if that differs.
+    pub(crate) fn bare_stub(self) -> Option<&'static str> {
+        match self {
+            Self::FromOutside => Some("stub_from_bare"),
+            Self::ToOutside => Some("stub_to_bare"),
+            _ => None,
+        }
+    }
+
     pub(crate) fn direction(self) -> TcAttachType {
         match self {
             Self::FromEndpoint | Self::FromUnderlay | Self::FromDevice | Self::FromOutside => TcAttachType::Ingress,
@@ -122,7 +131,10 @@ impl Stubs {
     /// Attaches a stub. Idempotent: a stub from an earlier run is kept if it uses the current `PROGRAMS` array.
     pub(crate) fn attach(&mut self, link: &Link, hook: Hook) -> Result<(), Error> {
         let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
-        let stub = stub(&mut self.ebpf, hook)?;
+        let stub = stub(
+            &mut self.ebpf,
+            hook.bare_stub().filter(|_| link.is_bare).unwrap_or(hook.stub()),
+        )?;
         match self.mechanism {
             Mechanism::Tcx => tcx::attach(stub, &pin, &link.name, hook, self.programs_id)?,
             Mechanism::Clsact => clsact::attach(stub, &self.pins, &pin, link, hook, self.node)?,
@@ -262,9 +274,9 @@ pub(crate) async fn is_attached(
         })
 }
 
-fn stub(ebpf: &mut Ebpf, hook: Hook) -> Result<&mut SchedClassifier, Error> {
-    let program = ebpf.program_mut(hook.stub()).ok_or(Error::Part(hook.stub()))?;
-    program.try_into().map_err(Error::program("take", hook.stub()))
+fn stub<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, Error> {
+    let program = ebpf.program_mut(name).ok_or(Error::Part(name))?;
+    program.try_into().map_err(Error::program("take", name))
 }
 
 /// Queries the kernel directly, because a link dump can miss an interface that was created later, or that was skipped

@@ -56,8 +56,11 @@ pub(crate) fn load(
     loader.override_global("RESIZABLE", &1_u32, true);
     let mut ebpf = loader.load(OBJECT)?;
     pins.clear_outer()?;
-    for hook in Hook::ALL {
-        load_program(&mut ebpf, hook.stub())?;
+    for stub in Hook::ALL
+        .into_iter()
+        .flat_map(|it| it.bare_stub().into_iter().chain([it.stub()]))
+    {
+        load_program(&mut ebpf, stub)?;
     }
     for (_, program) in SLOT_PROGRAMS {
         load_program(&mut ebpf, program)?;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use datapath_common::gateway::{GATEWAY_HOST, HOST_ROUTE_NODE, Uplink};
+use datapath_common::gateway::{GATEWAY_HOST, HOST_ROUTE_NODE, RULE_TABLES, Uplink};
 use datapath_common::nat::HOST_DOMAIN;
-use datapath_common::slot;
+use datapath_common::{RouteKey, slot};
 use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::backends::Health;
 use overlay::name::DomainName;
@@ -20,10 +20,11 @@ use crate::lower::edge::{LocalEdge, LoweredEdge};
 use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
 use crate::monitor::nat_gc::{NatTables, SharedEdges};
-use crate::sys::host_routes::{HostRoute, first_free_port};
+use crate::sys::host_routes::first_free_port;
 use crate::sys::links::fnv1a;
 use crate::sys::offload;
-use crate::table::registry::{Entry, Operation, Tables};
+use crate::sys::routing_policy::RoutingPolicy;
+use crate::table::registry::{Entry, Key, Operation, Prefix, Tables};
 
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
@@ -160,21 +161,23 @@ impl Datapath {
             }
             Some(nodes) => {
                 let addresses = self.netlink.addresses().await?;
-                let mut routes = self.netlink.host_routes(self.bgp_table()).await?;
+                let (policy, bgp_table) = (self.routing_policy().await?, self.bgp_table());
+                let is_wanted = |table| table == bgp_table || policy.uses(table);
+                let mut routes = self.netlink.host_routes(is_wanted).await?;
                 // No gateway may forward into the domain of the host port.
                 let host_port = self.netlink.link_named(HOST_INTERFACE).await?.map(|it| it.ifindex);
                 for route in routes.iter_mut().filter(|it| Some(it.ifindex) == host_port) {
                     (route.ifindex, route.hops) = (0, Vec::new());
                 }
                 self.set_learned_routes(&routes, &addresses).await?;
-                routes.retain(HostRoute::is_main);
+                routes.retain(|it| it.is_main() || policy.uses(it.table));
                 let host = Host {
                     links: &self.links,
                     addresses: &addresses,
                     first_port: first_free_port(),
                 };
                 self.edges.routed = Some(host.interfaces(&routes));
-                host.lower(routes, &nodes)
+                host.lower(routes, &policy, &nodes)
             }
             None => return Ok(()),
         };
@@ -184,10 +187,18 @@ impl Datapath {
             ..Tables::default()
         };
         let mut operations = diff(&installed, &wanted, tables.gateway_domains());
-        // Write the entries that block the nodes' addresses first, so that no new route exposes a node.
-        operations.sort_by_key(|it| !matches!(it, Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0 || route.flags & HOST_ROUTE_NODE != 0));
+        operations.sort_by_key(host_route_order);
         self.state.apply(&operations)?;
         self.attach_outside()
+    }
+
+    /// Only mode `host` follows routing rules.
+    async fn routing_policy(&self) -> Result<RoutingPolicy, Error> {
+        let mut gateways = self.state.installed.tables().gateways.values();
+        match gateways.any(|it| it.flags & GATEWAY_HOST != 0) {
+            true => self.netlink.routing_policy().await,
+            false => Ok(RoutingPolicy::default()),
+        }
     }
 
     /// Attaches to the gateways' interfaces, in mode `host` to those that have routes, and with BGP to all that may peer.
@@ -233,5 +244,16 @@ impl Datapath {
         }
         self.stubs.remove_stale(&self.links, Hook::ToOutside, &wanted)?;
         self.stubs.remove_stale(&self.links, Hook::FromOutside, &wanted)
+    }
+}
+
+/// The entries that block come first, so that no new route exposes a node. A table is complete while it is in use.
+fn host_route_order(operation: &Operation) -> u8 {
+    let selects_table = |key: &Prefix<RouteKey>| key.data.router == RULE_TABLES.to_be_bytes();
+    match operation {
+        Operation::Put(Entry::HostRoute(key, _)) | Operation::Remove(Key::HostRoute(key)) if selects_table(key) => 2,
+        Operation::Put(Entry::HostRoute(_, route)) if route.ifindex == 0 || route.flags & HOST_ROUTE_NODE != 0 => 0,
+        Operation::Put(_) => 1,
+        Operation::Remove(_) | Operation::Bump(_) => 3,
     }
 }

@@ -6,19 +6,20 @@ use std::net::IpAddr;
 
 use datapath_common::bgp::EXPORT_MAC;
 use datapath_common::gateway::{
-    self as map, HOST_ROUTE_ANNOUNCED, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
+    self as map, HOST_ROUTE_ANNOUNCED, HOST_ROUTE_BARE, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
 };
 use datapath_common::nat::{HOST_DOMAIN, HostShare};
 use ipnet::IpNet;
 
-use super::{flag, routes};
+use super::{flag, routes, rule_tables};
 use crate::sys::host_routes::HostRoute;
 use crate::sys::links::fnv1a;
 use crate::sys::netlink::{InterfaceAddress, Kind, Link};
+use crate::sys::routing_policy::RoutingPolicy;
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
-const UNREACHABLE: map::HostRoute = map::HostRoute {
+pub(super) const UNREACHABLE: map::HostRoute = map::HostRoute {
     interface: 0,
     ifindex: 0,
     mtu: 0,
@@ -36,11 +37,14 @@ pub(crate) struct Host<'a> {
 }
 
 impl Host<'_> {
-    pub(crate) fn lower(&self, mut routes: Vec<HostRoute>, nodes: &BTreeSet<IpAddr>) -> Tables {
+    pub(crate) fn lower(&self, mut routes: Vec<HostRoute>, policy: &RoutingPolicy, nodes: &BTreeSet<IpAddr>) -> Tables {
         // The tap of the ready routes vanishes with the daemon. The standby device has the same ones.
         let is_transient = |link: &Link| link.mac == EXPORT_MAC && link.kind == Kind::Tun;
         routes.retain(|it| is_global(it) && !self.links.get(&it.ifindex).is_some_and(is_transient));
         routes.sort_by_key(|it| Reverse(it.metric));
+        let mut tables = Tables::default();
+        rule_tables::lower(self, &routes, policy, &mut tables);
+        routes.retain(HostRoute::is_main);
         let own = routes.iter().filter(|it| it.local).map(|it| it.prefix);
         let node = |prefix: IpNet| map::HostRoute {
             flags: HOST_ROUTE_NODE,
@@ -51,7 +55,6 @@ impl Host<'_> {
                 .map_or(0, |it| it.ifindex),
             ..UNREACHABLE
         };
-        let mut tables = Tables::default();
         for route in &routes {
             let mut value = self.route(route).unwrap_or(UNREACHABLE);
             let is_announced = self.links.get(&route.ifindex).is_some_and(|it| it.mac == EXPORT_MAC);
@@ -70,17 +73,18 @@ impl Host<'_> {
         let usable = routes.iter().filter(|it| is_global(it) && self.route(it).is_some());
         let all = usable.flat_map(|it| it.other_interfaces.iter().chain([&it.ifindex]));
         all.copied()
-            .filter(|it| self.links.get(it).is_some_and(|link| link.mac != [0; 6]))
+            .filter(|it| self.links.get(it).is_some_and(carries_ip))
             .collect()
     }
 
-    fn route(&self, route: &HostRoute) -> Option<map::HostRoute> {
-        let link = self.links.get(&route.ifindex).filter(|link| link.mac != [0; 6])?;
+    pub(super) fn route(&self, route: &HostRoute) -> Option<map::HostRoute> {
+        let link = self.links.get(&route.ifindex).filter(|link| carries_ip(link))?;
         Some(map::HostRoute {
             interface: fnv1a(link.name.as_bytes()),
             ifindex: link.ifindex,
             mtu: route.mtu.unwrap_or(link.mtu).min(link.mtu),
             flags: flag(route.gateway.is_none(), HOST_ROUTE_ON_LINK)
+                | flag(link.is_bare, HOST_ROUTE_BARE)
                 | flag(
                     route.gateway.is_some() && !route.other_interfaces.is_empty(),
                     HOST_ROUTE_MULTIPATH,
@@ -112,6 +116,10 @@ impl Host<'_> {
         };
         usable.min_by_key(rank).map(|it| it.ip)
     }
+}
+
+fn carries_ip(link: &Link) -> bool {
+    link.mac != [0; 6] || link.is_bare
 }
 
 pub(super) fn is_global(route: &HostRoute) -> bool {

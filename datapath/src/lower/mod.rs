@@ -13,6 +13,7 @@ pub(crate) mod maglev;
 pub(crate) mod policy;
 pub(crate) mod routes;
 pub(crate) mod rule_index;
+pub(crate) mod rule_tables;
 mod rules;
 #[cfg(test)]
 pub(crate) mod sim;

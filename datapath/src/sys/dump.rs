@@ -1,8 +1,14 @@
-//! Netlink dumps that survive concurrent changes.
+//! Netlink dumps.
+
+use std::io;
 
 use futures::StreamExt as _;
-use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{
+    Emitable as _, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NetlinkMessage,
+    NetlinkPayload,
+};
 use rtnetlink::packet_route::RouteNetlinkMessage as Message;
+use rtnetlink::sys::Socket;
 use rtnetlink::{Error, Handle};
 
 const ATTEMPTS: usize = 4;
@@ -20,6 +26,36 @@ pub(super) async fn dump(handle: &Handle, query: Message) -> Result<Vec<Message>
         }
     }
     Ok(entries)
+}
+
+/// Dumps a table for which `rtnetlink` has no message type, and returns the payloads. The request has `length` zero bytes.
+/// It does not block, because the kernel writes each part of a dump while the previous one is read.
+pub(super) fn raw_dump(
+    protocol: i32,
+    (request_type, length): (u16, usize),
+    reply_type: u16,
+) -> io::Result<Vec<Vec<u8>>> {
+    let mut header = NetlinkHeader::default();
+    let mut request = vec![0; header.buffer_len() + length];
+    header.length = request.len() as u32;
+    (header.message_type, header.flags) = (request_type, NLM_F_REQUEST | NLM_F_DUMP);
+    header.emit(&mut request);
+    let socket = Socket::new(protocol as isize)?;
+    socket.send(&request, 0)?;
+    let mut payloads = Vec::new();
+    loop {
+        let (datagram, _) = socket.recv_from_full()?;
+        let mut rest = &datagram[..];
+        while !rest.is_empty() {
+            let message = NetlinkBuffer::new_checked(&rest).map_err(io::Error::other)?;
+            if message.message_type() != reply_type {
+                return Ok(payloads);
+            }
+            payloads.push(message.payload().to_vec());
+            let length = (message.length() as usize).next_multiple_of(4);
+            rest = rest.get(length..).unwrap_or_default();
+        }
+    }
 }
 
 /// Adds the replies of one attempt, and returns whether it was complete.

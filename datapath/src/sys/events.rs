@@ -18,7 +18,7 @@ use crate::error::Error;
 
 /// An interface, an address or a root qdisc was added, removed or changed.
 pub(crate) const LINKS: u8 = 1;
-/// A route, routing rule or nexthop object was added, removed or changed.
+/// A route, routing rule, nexthop object or IPsec policy was added, removed or changed.
 pub(crate) const ROUTES: u8 = 2;
 /// A neighbour entry was added, removed or changed.
 pub(crate) const NEIGHBOURS: u8 = 4;
@@ -38,6 +38,7 @@ const GROUPS: [MulticastGroup; 9] = [
 ];
 
 const RTNLGRP_NEXTHOP: u32 = 32;
+const XFRMNLGRP_POLICY: u32 = 4;
 
 /// A subscription to rtnetlink notifications, which ends on drop.
 #[derive(Debug)]
@@ -63,12 +64,15 @@ impl Events {
     /// an overflow cannot lose replies to requests.
     pub(crate) fn subscribe() -> Result<Self, Error> {
         let (connection, _, messages) = rtnetlink::new_multicast_connection(&GROUPS).map_err(connect_failed)?;
-        let nexthops = subscribe_to_nexthops().map_err(connect_failed)?;
+        let nexthops = subscribe_raw(protocols::NETLINK_ROUTE, RTNLGRP_NEXTHOP).map_err(connect_failed)?;
+        // The kernel may lack IPsec.
+        let ipsec = subscribe_raw(protocols::NETLINK_XFRM, XFRMNLGRP_POLICY).ok();
+        let others = [nexthops].into_iter().chain(ipsec).collect();
         let happened = Arc::new(DirtyFlags {
             bits: AtomicU8::new(ALL),
             woken: Notify::new(),
         });
-        let listener = tokio::spawn(listen(connection, messages, nexthops, Arc::clone(&happened)));
+        let listener = tokio::spawn(listen(connection, messages, others, Arc::clone(&happened)));
         Ok(Self {
             dirty: happened,
             listener,
@@ -94,18 +98,18 @@ impl Events {
     }
 }
 
-/// It needs a socket of its own, because `rtnetlink` cannot decode these messages.
-fn subscribe_to_nexthops() -> std::io::Result<TokioSocket> {
-    let mut socket = TokioSocket::new(protocols::NETLINK_ROUTE)?;
+/// Subscribes to messages that `rtnetlink` cannot decode.
+fn subscribe_raw(protocol: isize, group: u32) -> std::io::Result<TokioSocket> {
+    let mut socket = TokioSocket::new(protocol)?;
     socket.socket_mut().bind_auto()?;
-    socket.socket_mut().add_membership(RTNLGRP_NEXTHOP)?;
+    socket.socket_mut().add_membership(group)?;
     Ok(socket)
 }
 
 async fn listen(
     connection: impl Future<Output = ()>,
     mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
-    nexthops: TokioSocket,
+    others: Vec<TokioSocket>,
     happened: Arc<DirtyFlags>,
 ) {
     let note = |bits| {
@@ -117,16 +121,18 @@ async fn listen(
             note(bits(&message.payload));
         }
     };
-    let follow_nexthops = async {
-        while nexthops.recv_from_full().await.is_ok() {
-            note(ROUTES);
-        }
-    };
+    let follow_others = futures::future::select_all(others.iter().map(|socket| {
+        Box::pin(async {
+            while socket.recv_from_full().await.is_ok() {
+                note(ROUTES);
+            }
+        })
+    }));
     // The subscription ends as soon as any future does.
     tokio::select! {
         () = connection => {}
         () = boil_down => {}
-        () = follow_nexthops => {}
+        _ = follow_others => {}
     }
     note(ALL);
 }

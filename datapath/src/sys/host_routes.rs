@@ -1,5 +1,6 @@
 //! Reads the host's own routes and its range of ephemeral ports.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
@@ -13,8 +14,8 @@ use super::netlink::{Netlink, gateway, route_mtu};
 use super::nexthops::{self, NextHop};
 use crate::error::Error;
 
-/// Maximum number of routes kept per family. Beyond it only default and local routes are kept, which suffices for a
-/// full BGP table.
+/// Maximum number of routes kept per family, table and routing protocol. Beyond it only default and local routes are
+/// kept, which suffices for a full BGP table.
 const ROUTES_MAX: usize = 16_384;
 /// The first port above the kernel's default ephemeral range.
 const DEFAULT_FIRST_PORT: u32 = 61_000;
@@ -27,6 +28,8 @@ pub(crate) const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 pub(crate) struct HostRoute {
     pub(crate) prefix: IpNet,
     pub(crate) local: bool,
+    /// The lookup continues with the next routing rule.
+    pub(crate) throws: bool,
     /// 0 unless it is a unicast route.
     pub(crate) ifindex: u32,
     pub(crate) gateway: Option<IpAddr>,
@@ -43,7 +46,7 @@ pub(crate) struct HostRoute {
 }
 
 impl HostRoute {
-    /// Whether the host itself uses it.
+    /// Whether the host uses it under the default routing rules.
     pub(crate) fn is_main(&self) -> bool {
         self.table == MAIN_TABLE || self.local && self.prefix.prefix_len() > 0
     }
@@ -55,8 +58,8 @@ impl HostRoute {
 }
 
 impl Netlink {
-    /// The local routes, and those of the main table and of one more `table`.
-    pub(crate) async fn host_routes(&self, table: u32) -> Result<Vec<HostRoute>, Error> {
+    /// The local routes, and those of the main table and of the other wanted ones.
+    pub(crate) async fn host_routes(&self, is_wanted: impl Fn(u32) -> bool) -> Result<Vec<HostRoute>, Error> {
         let mut routes = Vec::new();
         for (request, any) in [
             (
@@ -68,12 +71,20 @@ impl Netlink {
                 Ipv6Addr::UNSPECIFIED.into(),
             ),
         ] {
-            let (family, most) = (request.header.address_family, routes.len() + ROUTES_MAX);
+            let (family, mut counts) = (request.header.address_family, BTreeMap::<_, usize>::new());
             let mut messages = std::pin::pin!(self.handle.route().get(request).execute());
             while let Some(message) = messages.try_next().await.map_err(Error::netlink("list routes"))? {
                 let route = parse(&message, any).filter(|_| message.header.address_family == family);
-                let route = route.filter(|it| it.is_main() || it.table == table);
-                routes.extend(route.filter(|it| routes.len() < most || it.local || it.prefix.prefix_len() == 0));
+                let Some(route) = route.filter(|it| it.is_main() || is_wanted(it.table)) else {
+                    continue;
+                };
+                let count = counts
+                    .entry((route.table, u8::from(message.header.protocol)))
+                    .or_default();
+                *count += 1;
+                if *count <= ROUTES_MAX || route.local || route.prefix.prefix_len() == 0 {
+                    routes.push(route);
+                }
             }
         }
         if routes.iter().any(|it| it.nexthop_id.is_some()) {
@@ -99,6 +110,7 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
     let header = Some(&message.header).filter(|it| !it.flags.intersects(RouteFlags::Cloned | RouteFlags::Dead))?;
     let mut route = HostRoute {
         local: header.kind == RouteType::Local,
+        throws: header.kind == RouteType::Throw,
         mtu: route_mtu(message),
         table: header.table.into(),
         ..HostRoute::default()

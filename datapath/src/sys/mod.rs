@@ -20,5 +20,6 @@ pub(crate) mod packet_socket;
 pub(crate) mod qdisc;
 pub(crate) mod raw_map;
 pub(crate) mod routes;
+pub(crate) mod routing_policy;
 pub(crate) mod socket_filter;
 pub(crate) mod tunnel;

@@ -7,7 +7,9 @@ use aya::programs::TcAttachType;
 use futures::{StreamExt as _, TryStream, TryStreamExt as _};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressProtocol};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State};
+use rtnetlink::packet_route::link::{
+    InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, State,
+};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteVia};
@@ -46,6 +48,8 @@ pub(crate) struct Link {
     pub(crate) kind: Kind,
     /// Zero if it has no Ethernet address.
     pub(crate) mac: [u8; 6],
+    /// It carries IP packets without a link-layer header, as a VPN's interface does.
+    pub(crate) is_bare: bool,
     pub(crate) mtu: u32,
     pub(crate) up: bool,
     /// The link has a carrier.
@@ -318,6 +322,17 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
         ifindex: message.header.index,
         up: message.header.flags.contains(LinkFlags::Up),
         no_arp: message.header.flags.contains(LinkFlags::Noarp),
+        is_bare: matches!(
+            message.header.link_layer_type,
+            LinkLayerType::None
+                | LinkLayerType::Ppp
+                | LinkLayerType::Rawip
+                | LinkLayerType::Tunnel
+                | LinkLayerType::Tunnel6
+                | LinkLayerType::Sit
+                | LinkLayerType::Ipgre
+                | LinkLayerType::Ip6gre
+        ),
         ..Link::default()
     };
     if message.header.flags.contains(LinkFlags::Loopback) {

@@ -5,9 +5,9 @@ use std::io;
 use std::net::IpAddr;
 
 use nix::libc::NETLINK_ROUTE;
-use rtnetlink::packet_core::{Emitable as _, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NlasIterator};
-use rtnetlink::sys::Socket;
+use rtnetlink::packet_core::NlasIterator;
 
+use super::dump::raw_dump;
 use crate::error::Error;
 
 const RTM_NEWNEXTHOP: u16 = 104;
@@ -46,29 +46,9 @@ pub(crate) fn read() -> Result<BTreeMap<u32, Vec<NextHop>>, Error> {
     Ok(objects.iter().map(|(id, object)| (*id, hops(object))).collect())
 }
 
-/// It does not block, because the kernel writes each part of a dump while the previous one is read.
 fn dump() -> io::Result<BTreeMap<u32, Object>> {
-    let mut header = NetlinkHeader::default();
-    let mut request = vec![0; header.buffer_len() + STRUCT_SIZE];
-    header.length = request.len() as u32;
-    (header.message_type, header.flags) = (RTM_GETNEXTHOP, NLM_F_REQUEST | NLM_F_DUMP);
-    header.emit(&mut request);
-    let socket = Socket::new(NETLINK_ROUTE as isize)?;
-    socket.send(&request, 0)?;
-    let mut objects = BTreeMap::new();
-    loop {
-        let (datagram, _) = socket.recv_from_full()?;
-        let mut rest = &datagram[..];
-        while !rest.is_empty() {
-            let message = NetlinkBuffer::new_checked(&rest).map_err(io::Error::other)?;
-            if message.message_type() != RTM_NEWNEXTHOP {
-                return Ok(objects);
-            }
-            objects.extend(message.payload().get(STRUCT_SIZE..).and_then(parse));
-            let length = (message.length() as usize).next_multiple_of(4);
-            rest = rest.get(length..).unwrap_or_default();
-        }
-    }
+    let messages = raw_dump(NETLINK_ROUTE, (RTM_GETNEXTHOP, STRUCT_SIZE), RTM_NEWNEXTHOP)?;
+    Ok(messages.iter().filter_map(|it| parse(it.get(STRUCT_SIZE..)?)).collect())
 }
 
 fn parse(attributes: &[u8]) -> Option<(u32, Object)> {

@@ -16,13 +16,15 @@ use super::world::{NEXT_HOP, REMOTE, World};
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("mode_host_reserves_ports_for_each_domain", shares),
-        step("mode_host_and_the_kernel_never_take_each_others_ports", kernel),
+        step("mode_host_and_the_kernel_never_take_each_others_ports", |world| {
+            shares_ports_with_the_kernel(&masqueraded(world, "beside")?)
+        }),
         step("mode_host_accepts_replies_from_every_next_hop", multipath),
         step("mode_host_follows_the_route_to_a_backup_uplink", backup_uplink),
     ]
 }
 
-fn masqueraded<'a>(world: &'a World, name: &str) -> Result<Site<'a>> {
+pub(super) fn masqueraded<'a>(world: &'a World, name: &str) -> Result<Site<'a>> {
     let (source, site) = (world.route("fab3")?, Site::start(world, name, "vxlan", &["fab3"])?);
     site.tenant
         .apply(&[object("Gateway", "out", "router: core, mode: host")])?;
@@ -53,9 +55,9 @@ fn shares(world: &World) -> Result<()> {
 
 /// nftables masquerades a container's connections to ports in the range that Fabric uses. They must not collide with
 /// the guest's connections, whichever are opened first.
-fn kernel(world: &World) -> Result<()> {
-    let (site, host) = (masqueraded(world, "beside")?, world.lab.netns("fab3"));
-    let pod = Netns::make(world.lab.netns("pod"))?;
+pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>) -> Result<()> {
+    let host = site.world.lab.netns("fab3");
+    let pod = Netns::make(site.world.lab.netns("pod"))?;
     output(
         &host,
         &format!("ip link add cni0 up type veth peer name eth0 netns {}", pod.name),
@@ -89,7 +91,8 @@ fn kernel(world: &World) -> Result<()> {
         }
     }
     flows.iter().try_for_each(|flow| query(flow).map(drop))?;
-    connections.exchange().map(drop)
+    connections.exchange()?;
+    output(&host, "ip link delete cni0").map(drop)
 }
 
 /// The second uplink is unnumbered, and the router sends all replies over it.

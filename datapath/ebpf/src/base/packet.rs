@@ -24,6 +24,8 @@ pub struct Packet {
 
 /// The traffic control index of packets that `emit` sends to the outside.
 const EMITTED: u32 = 0xfab1;
+/// The traffic control index of packets on an external interface without Ethernet headers.
+const BARE: u32 = 0xfab2;
 
 impl Packet {
     /// The packet of a context.
@@ -104,6 +106,19 @@ impl Packet {
     pub fn set_emitted(&mut self) {
         // SAFETY: as in `context`; the field is writable for classifiers.
         unsafe { (*self.skb).tc_index = EMITTED };
+    }
+
+    /// Whether its interface has no Ethernet headers.
+    #[inline(always)]
+    pub fn is_bare(&self) -> bool {
+        self.context().tc_index == BARE
+    }
+
+    /// Sets [`Self::is_bare`].
+    #[inline(always)]
+    pub fn set_bare(&mut self, bare: bool) {
+        // SAFETY: as in `context`; the field is writable for classifiers.
+        unsafe { (*self.skb).tc_index = if bare { BARE } else { 0 } };
     }
 
     /// `PACKET_*`: for whom the kernel takes the frame to be.

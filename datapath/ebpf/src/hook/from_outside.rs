@@ -15,7 +15,7 @@ use crate::base::walk::Walk;
 use crate::base::{address, tail_call};
 use crate::conntrack::flow;
 use crate::local::{arp, nd};
-use crate::nat::transit;
+use crate::nat::{host, transit};
 use crate::output::drop::action;
 use crate::output::kernel::{self, PACKET_HOST};
 use crate::parse::{icmp, ip, outer, quick, transport};
@@ -27,6 +27,9 @@ pub fn from_outside(ctx: TcContext) -> i32 {
     let Some(settings) = SETTINGS.get(0) else {
         return TC_ACT_UNSPEC;
     };
+    if packet.is_bare() && host::receive_bare(&mut packet).is_none() {
+        return TC_ACT_UNSPEC;
+    }
     if packet.in_vlan() || outer::ours(&mut packet, settings).is_some() {
         return TC_ACT_UNSPEC;
     }

@@ -51,6 +51,25 @@ pub fn stub_to_outside(ctx: TcContext) -> i32 {
     TC_ACT_UNSPEC
 }
 
+/// At the ingress of an external interface without Ethernet headers.
+#[classifier]
+pub fn stub_from_bare(ctx: TcContext) -> i32 {
+    Packet::new(&ctx).set_bare(true);
+    enter(&ctx, SLOT_FROM_OUTSIDE);
+    TC_ACT_UNSPEC
+}
+
+/// At the egress of an external interface without Ethernet headers.
+#[classifier]
+pub fn stub_to_bare(ctx: TcContext) -> i32 {
+    let mut packet = Packet::new(&ctx);
+    if !packet.is_emitted() {
+        packet.set_bare(true);
+        enter(&ctx, SLOT_TO_OUTSIDE);
+    }
+    TC_ACT_UNSPEC
+}
+
 /// At the ingress of a tunnel device of the kernel.
 #[classifier]
 pub fn stub_from_device(ctx: TcContext) -> i32 {

@@ -8,28 +8,31 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::bgp::EXPORT_MAC;
 use datapath_common::entropy::Entropy;
-use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::{Reason, SLOT_HOST_NAT};
 
 use crate::base::fields::Owner;
 use crate::base::headers::{Arp, ETHERNET, Ethernet, Icmp, Ipv4, Ipv6, Udp, ether, protocol};
-use crate::base::maps::{HOST_SHARES, SETTINGS};
 use crate::base::owner::{group, mac_words, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
 use crate::base::walk::Walk;
 use crate::base::{address, tail_call};
 use crate::local::arp;
-use crate::nat::{bgp, transit};
+use crate::nat::{bgp, host, transit};
 use crate::output::drop::action;
 use crate::output::kernel;
-use crate::parse::icmp::{ECHO_REQUEST, ECHO_REQUEST6, NEIGHBOUR_SOLICITATION};
+use crate::parse::icmp::NEIGHBOUR_SOLICITATION;
 use crate::parse::{ip, transport};
 
 #[classifier]
 pub fn to_outside(ctx: TcContext) -> i32 {
     let mut packet = Packet::new(&ctx);
-    match inspect(&mut packet) {
+    let result = if packet.is_bare() {
+        inspect_bare(&mut packet)
+    } else {
+        inspect(&mut packet)
+    };
+    match result {
         Some(result) => action(result, Owner::NOBODY, packet.len()),
         None => TC_ACT_UNSPEC,
     }
@@ -54,22 +57,25 @@ fn inspect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         let target = address::mapped(arp::requested(packet.at::<Arp>(ETHERNET).ok()?)?);
         return transit::announcer(packet.ifindex(), &target, true).map(|_| kernel::receive(packet.ifindex()));
     }
-    let (number, upper) = upper_layer(packet, frame.ether_type)?;
+    let (number, upper) = host::upper_layer(packet, frame.ether_type, ETHERNET)?;
     packet.linear(upper + size_of::<Udp>()).ok()?;
-    let (ports, icmp) = (*packet.at::<Udp>(upper).ok()?, *packet.at::<Icmp>(upper).ok()?);
-    let (settings, to) = (SETTINGS.get(0)?, u32::from(u16::from_be(ports.destination)));
-    let port = match (number, icmp.kind) {
-        (protocol::UDP, _) if to == settings.port || to == settings.geneve_port => return None,
-        (protocol::TCP | protocol::UDP, _) => ports.source,
-        (protocol::ICMP, ECHO_REQUEST) | (protocol::ICMP6, ECHO_REQUEST6) => icmp.rest[0],
-        (protocol::ICMP6, NEIGHBOUR_SOLICITATION) => return solicitation(packet),
-        _ => return None,
-    };
-    // SAFETY: one word of the kernel's entry.
-    if u32::from(u16::from_be(port)) >= unsafe { HOST_SHARES.get(HOST_DOMAIN) }?.first_port {
-        track(packet, frame.ether_type);
+    let kind = packet.at::<Icmp>(upper).ok()?.kind;
+    if (number, kind) == (protocol::ICMP6, NEIGHBOUR_SOLICITATION) {
+        return solicitation(packet);
     }
+    host::uses_shared_port(packet, number, upper)?;
+    track(packet, frame.ether_type);
     None
+}
+
+#[inline(always)]
+fn inspect_bare(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
+    if host::intercept_bare(packet).is_none() {
+        packet.set_bare(false);
+        return None;
+    }
+    track(packet, packet.protocol());
+    Some(host::send_bare(packet))
 }
 
 /// Sends the host's own packet by a learned route. Packets for the announced prefixes return from the router.
@@ -87,22 +93,6 @@ fn to_router(packet: &mut Packet, ether_type: u16) -> Result<Verdict, Reason> {
         return Err(Reason::NoTranslation);
     }
     bgp::send(&destination, v4, Entropy::new())
-}
-
-/// The protocol and offset of what follows the IP header, except in later fragments.
-#[inline(always)]
-fn upper_layer(packet: &mut Packet, ether_type: u16) -> Option<(u8, usize)> {
-    if ether_type == ether::IPV6 {
-        packet.linear(ETHERNET + size_of::<Ipv6>()).ok()?;
-        return Some((
-            packet.at::<Ipv6>(ETHERNET).ok()?.next_header,
-            ETHERNET + size_of::<Ipv6>(),
-        ));
-    }
-    packet.linear(ETHERNET + size_of::<Ipv4>()).ok()?;
-    let header = packet.at::<Ipv4>(ETHERNET).ok()?;
-    (ether_type == ether::IPV4 && header.fragment & ip::OFFSET4 == 0)
-        .then_some((header.protocol, ETHERNET + usize::from(header.version_length & 0xf) * 4))
 }
 
 #[inline(always)]

@@ -5,6 +5,7 @@ pub(crate) mod bgp;
 pub(crate) mod dnat;
 pub(crate) mod entries;
 pub(crate) mod floating;
+pub(crate) mod host;
 pub(crate) mod inbound;
 pub(crate) mod on_link;
 pub(crate) mod outbound;

@@ -1,8 +1,9 @@
 //! Packets to the outside: SNAT on the workload's host, and the way out of the gateway node.
 
 use datapath_common::gateway::{
-    EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_BGP, GATEWAY_HOST, GATEWAY_SNAT4,
-    GATEWAY_SNAT6, Gateway, HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
+    EXIT_BY_RULE, EXIT_LINK, EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_BGP,
+    GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_BARE, HOST_ROUTE_BY_RULE, HOST_ROUTE_MULTIPATH,
+    HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
 };
 use datapath_common::{Address, HERE, Reason, slot};
 
@@ -135,11 +136,10 @@ fn choose_source(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
 
 #[inline(always)]
 fn masquerade(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
-    if is_for_tunnel(walk) {
+    if is_for_tunnel(walk) || is_node(&walk.key.destination, walk.ip.v4()) {
         return Err(Reason::GatewayDestination);
     }
-    let route = match host_route(&walk.key.destination, walk.ip.v4()) {
-        Some(route) if route.flags & HOST_ROUTE_NODE != 0 => return Err(Reason::GatewayDestination),
+    let route = match transit::route_by_rules(&walk.key.destination, walk.ip.v4(), walk.key.protocol, walk.key.ports) {
         Some(route) if route.ifindex != 0 && (gateway.uplink == 0 || gateway.uplink == route.interface) => route,
         _ => {
             answer::no_route(walk);
@@ -153,7 +153,12 @@ fn masquerade(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
         return Err(stale::end(walk));
     }
     walk.flow.mtu = walk.flow.mtu.min(route.mtu);
-    let exit = if route.flags & HOST_ROUTE_MULTIPATH != 0 {
+    let exit = if route.flags & HOST_ROUTE_BARE != 0 {
+        // The kernel removes the Ethernet header.
+        EXIT_LINK
+    } else if route.flags & HOST_ROUTE_BY_RULE != 0 {
+        EXIT_BY_RULE
+    } else if route.flags & HOST_ROUTE_MULTIPATH != 0 {
         EXIT_NEXT_HOP
     } else {
         EXIT_ROUTE

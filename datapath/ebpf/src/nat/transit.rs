@@ -3,7 +3,7 @@
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::gateway::{
     EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, GATEWAY_BGP, Gateway, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
-    HostRoute, NODES_MAX, Uplink,
+    HostRoute, NODES_MAX, RULE_TABLES, Uplink, traffic_key,
 };
 use datapath_common::{Address, FLOW_ENCAPSULATE, Reason, RouteKey, Segment, slot};
 
@@ -38,6 +38,18 @@ pub fn external(address: &Address, v4: bool) -> Option<&'static External> {
 #[inline(never)]
 pub fn host_route(address: &Address, v4: bool) -> Option<&'static HostRoute> {
     HOST_ROUTES.get(trie_key(address, v4))
+}
+
+/// The route to which the host's rules lead. `ports` has the destination port in its lower half.
+#[inline(never)]
+pub fn route_by_rules(address: &Address, v4: bool, protocol: u32, ports: u32) -> Option<&'static HostRoute> {
+    let traffic = address::mapped(traffic_key(protocol as u8, ports as u16).to_be());
+    let mut key = trie_key(&traffic, true);
+    key.data.router = RULE_TABLES.to_be_bytes();
+    let table = HOST_ROUTES.get(&key).map_or(0, |it| it.ifindex);
+    key = trie_key(address, v4);
+    key.data.router = table.to_be_bytes();
+    HOST_ROUTES.get(&key)
 }
 
 #[inline(always)]

@@ -3,7 +3,9 @@
 use aya_ebpf::helpers::bpf_skb_vlan_pop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::gateway::{EXIT_HAIRPIN, EXIT_LEARNED, EXIT_NEXT_HOP, EXIT_ROUTE};
+use datapath_common::gateway::{
+    EXIT_BY_RULE, EXIT_HAIRPIN, EXIT_LEARNED, EXIT_NEXT_HOP, EXIT_ROUTE, HOST_ROUTE_ON_LINK,
+};
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
 use datapath_common::{
     FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
@@ -135,6 +137,17 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
         EXIT_NEXT_HOP => {
             let route = transit::host_route(&flow.actions.destination, walk.ip.v4()).ok_or(Reason::Unroutable)?;
             kernel::redirect_neighbour(flow.target, &route.next_hop, address::pretends(&route.next_hop))
+        }
+        EXIT_BY_RULE => {
+            let (to, v4) = (&flow.actions.destination, walk.ip.v4());
+            let route =
+                transit::route_by_rules(to, v4, walk.key.protocol, flow.actions.ports).ok_or(Reason::Unroutable)?;
+            let next_hop = if route.flags & HOST_ROUTE_ON_LINK != 0 {
+                to
+            } else {
+                &route.next_hop
+            };
+            kernel::redirect_neighbour(flow.target, next_hop, address::pretends(next_hop))
         }
         EXIT_LEARNED => bgp::send(&flow.actions.destination, walk.ip.v4(), transport::entropy(walk)),
         _ => kernel::redirect(flow.target),

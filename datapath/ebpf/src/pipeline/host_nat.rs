@@ -14,7 +14,7 @@ use crate::base::verdict::{TC_ACT_UNSPEC, Verdict};
 use crate::base::walk::Walk;
 use crate::base::words::copy;
 use crate::conntrack::tracking;
-use crate::nat::{dnat, entries, ports};
+use crate::nat::{dnat, entries, host, ports};
 use crate::output::drop::action;
 use crate::output::translate;
 use crate::parse::icmp::{self, Kind};
@@ -27,7 +27,10 @@ pub fn host_nat(ctx: TcContext) -> i32 {
         return TC_ACT_UNSPEC;
     };
     walk.owner.domain = HOST_DOMAIN;
-    let result = try_host_nat(&mut packet, walk).map(|()| Verdict::Pass);
+    let result = try_host_nat(&mut packet, walk).and_then(|()| match packet.is_bare() {
+        true => host::send_bare(&mut packet),
+        false => Ok(Verdict::Pass),
+    });
     walk.owner.domain = 0;
     action(result, walk.owner, packet.len())
 }

@@ -7,6 +7,7 @@ use datapath_common::{ACTION_AUDIT, MemberKey};
 use super::{Maps, NO_PEER, select};
 use crate::bpf::resizable::Usage;
 use crate::diff::installed::Installed;
+use crate::diff::shares::deny_if_outdated;
 use crate::error::Error;
 use crate::sys::map_handle::BatchError;
 use crate::table::registry::{Entry, Key, Operation};
@@ -68,8 +69,8 @@ impl Maps {
         full
     }
 
-    /// Abandons an update: removes the partly written sets, which nothing references yet, and invalidates the cached
-    /// flows.
+    /// Abandons an update: removes the partly written sets, which nothing references yet, denies the traffic that an
+    /// outdated policy would decide, and invalidates the cached flows.
     fn abandon(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
         let removals: Vec<_> = operations
             .iter()
@@ -77,7 +78,8 @@ impl Maps {
             .map(Operation::Remove)
             .collect();
         let bumps = operations.iter().filter(|o| matches!(o, Operation::Bump(_))).copied();
-        let both: Vec<_> = removals.into_iter().chain(bumps).collect();
+        let denials = deny_if_outdated(installed.tables(), operations);
+        let both: Vec<_> = removals.into_iter().chain(denials).chain(bumps).collect();
         for run in both.chunk_by(|a, b| kind(a) == kind(b)) {
             self.apply_run(run, installed)?;
         }

@@ -82,7 +82,7 @@ impl Exporter {
             }
         } else {
             let (ready, standby) = self.devices(netlink).await?;
-            let routes = netlink.host_routes(MAIN_TABLE).await?;
+            let routes = netlink.host_routes(|table| table == MAIN_TABLE).await?;
             let on = |ifindex| {
                 BTreeSet::from_iter(
                     routes
