@@ -254,6 +254,8 @@ spec:
   #description: The shop
   # Up to 8 free addresses of a subnet or of a gateway's pool.
   addresses: [10.0.0.200, 203.0.113.18]
+  # Up to 8 addresses outside the domain's subnets, of which only these ports are taken. Needs `network` and cluster version 8.
+  #intercept: [192.0.2.53]
   # The network of the internal addresses, if subnets overlap there. Needs cluster version 7.
   #network: front
   # A port may also have a `nodePort`, which hosts with a host port accept. That needs cluster version 7.

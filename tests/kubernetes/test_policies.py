@@ -159,12 +159,55 @@ class Policies(Case):
         allowed = [probe for probe in self.to_webs(office) if family_of(probe.address) == 4]
         self.servers.expect(allowed, self.to_webs(guest))
 
-    def test_refused_policy_isolates(self):
+    def fill_quota(self, key, kind, fields, spare=0):
         domain = lab.query(f"get domain {DOMAIN}")["spec"]
-        policies = [each["spec"] for each in lab.query(f"get securitypolicies -d {DOMAIN}")]
-        used = sum(len(each.get(direction, [])) for each in policies for direction in ("ingress", "egress"))
+        specs = [each["spec"] for each in lab.query(f"get {kind} -d {DOMAIN}")]
+        used = sum(len(each.get(field, [])) for each in specs for field in fields)
         self.addCleanup(lab.apply, None, ("Domain", DOMAIN, domain | {"quota": {}}))
-        lab.apply(None, ("Domain", DOMAIN, domain | {"quota": {"rules": used + 1}}))
-        policy = self.policy(name="refused", ingress=[{"from": ip_blocks(office)}])
+        lab.apply(None, ("Domain", DOMAIN, domain | {"quota": {key: used + spare}}))
+
+    def assert_isolates(self, policy):
         eventually(lambda: "Refused" in dict(cluster.warnings(policy)))
-        self.servers.expect(probes([office], self.clients[0].addresses, 80), self.to_webs(office, *self.clients))
+        self.servers.expect(probes(self.clients, office.addresses, 80), self.to_webs(office, *self.clients))
+
+    def test_policy_isolates_at_a_full_quota(self):
+        self.servers.listen(office, "tcp/80", "udp/80")
+        self.fill_quota("rules", "securitypolicies", ("ingress", "egress"))
+        self.assert_isolates(self.policy(name="refused", ingress=[{"from": ip_blocks(office)}]))
+
+    def test_policy_with_an_oversized_selector_isolates(self):
+        self.servers.listen(office, "tcp/80", "udp/80")
+        values = ["web", *(f"other{number}" for number in range(100))]
+        spec = {"podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": values}]}}
+        self.assert_isolates(self.create(cluster.manifest("NetworkPolicy", self.namespace, "wide", spec=spec)))
+
+    def test_refused_service_still_loses_its_external_address(self):
+        service = self.service("published", type="LoadBalancer")
+        external = probes([outside], cluster.external_ips(service), 8000)
+        self.servers.expect(external)
+        self.fill_quota("loadBalancerPorts", "loadbalancers", ("ports",))
+        ports = [*service["spec"]["ports"], {"name": "more", "port": 8001}]
+        cluster.patch(service, spec={"ports": ports, "loadBalancerSourceRanges": ["198.51.100.1/32"]})
+        self.servers.expect(probes(self.clients, cluster.cluster_ips(service), 8000), external)
+
+    def test_policies_guard_a_host_port(self):
+        ports = [{"containerPort": 80, "hostPort": 8126, "protocol": each} for each in ("TCP", "UDP")]
+        (agent,) = self.start(self.pod("agent", NODES[1], cluster.container(ports=ports)))
+        self.servers.listen(agent, "tcp/80", "udp/80")
+        clients, webs, node, outsider = (
+            probes(sources, NODES[1].addresses, 8126)
+            for sources in (self.clients, self.webs, [NODES[1]], [cluster.fab3])
+        )
+        self.servers.expect(clients + webs + node + outsider)
+        self.policy("agent", "agent", ingress=[{"from": [{"podSelector": selecting("client")}]}])
+        self.servers.expect(clients + node, webs + outsider)
+        egress = self.policy("client", "client", egress=[])
+        self.servers.expect(node, clients)
+        cluster.patch(egress, spec={"egress": [{"to": [{"podSelector": selecting("agent")}]}]})
+        self.servers.expect(clients)
+
+    def test_pod_name_is_no_dns_name(self):
+        item = self.pod("www.example.org", NODES[0])
+        self.start(item)
+        (endpoint,) = cluster.rendered("endpoints", item)
+        self.assertNotIn("aliases", endpoint["spec"])

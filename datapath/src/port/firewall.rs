@@ -1,5 +1,6 @@
 //! The nftables rules of the host port. They keep the host from forwarding for the domain, and translate node ports.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
@@ -23,16 +24,32 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 /// from the domain could inject frames into other domains. An invalid reply to a node port's client is not
 /// translated back, and the host would answer it with a reset that ends the connection.
 ///
+/// Policies take the port's own addresses for the host's processes, so no other program may give them to a forwarded
+/// connection. A connection's first source translation is final, so Fabric's has the earliest priority that NAT allows.
+///
 /// The kernel translates a flow only by its first packet, and a UDP flow may never end. Each target therefore has its own
 /// conntrack zone, in which a flow starts afresh when its node port is added or changed.
-pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String {
+pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u16; 2]) -> String {
     let [map4, map6] = [true, false].map(|ipv4| elements(options, ipv4, translation));
     let [zones4, zones6] = [true, false].map(|ipv4| elements(options, ipv4, zone));
+    let [frontends4, frontends6] = [true, false].map(|ipv4| elements(options, ipv4, |_, it| Some(it.ip().to_string())));
     let [source4, source6] = [true, false].map(|ipv4| source_translation(options, ipv4));
     let port = format!("\"{HOST_INTERFACE}\"");
     let invalid = String::from_iter(options.addresses.iter().map(|address| {
-        let family = if address.is_ipv4() { "ip" } else { "ip6" };
+        let family = family(address);
         format!("iifname {port} {family} daddr {address} ct state invalid counter drop comment \"invalid packet\";")
+    }));
+    let relayed = String::from_iter(own.iter().map(|address| {
+        format!(
+            "ct original {} daddr {address} counter drop comment \"relayed between workloads\";",
+            family(address)
+        )
+    }));
+    let is_distinct = |own: &&IpAddr| options.addresses.iter().any(|it| it.is_ipv4() == own.is_ipv4());
+    let disguised = String::from_iter(own.iter().filter(is_distinct).map(|address| {
+        let family = family(address);
+        let forwarded = "ct status dnat ct direction original meta iif != 0";
+        format!("oifname {port} {forwarded} {family} saddr {address} counter drop comment \"forwarded as the host\";")
     }));
     format!(
         r#"{DELETE}table inet fabric {{
@@ -40,6 +57,8 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
     map node_ports6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; {map6} }}
     map zones4 {{ typeof udp dport : ct zone; {zones4} }}
     map zones6 {{ typeof udp dport : ct zone; {zones6} }}
+    set frontends4 {{ type ipv4_addr; {frontends4} }}
+    set frontends6 {{ type ipv6_addr; {frontends6} }}
     chain zones {{
         meta l4proto udp ip daddr != 127.0.0.0/8 fib daddr type local ct original zone set udp dport map @zones4
         meta l4proto udp ip6 daddr != ::1 fib daddr type local ct original zone set udp dport map @zones6
@@ -52,13 +71,21 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
     }}
     chain dnat_inbound {{ type nat hook prerouting priority -100; jump node_ports; }}
     chain dnat_local {{ type nat hook output priority -100; jump node_ports; }}
+    chain client_source {{
+        meta nfproto ipv4 {source4}
+        meta nfproto ipv6 {source6}
+    }}
     chain snat_to_domain {{
-        type nat hook postrouting priority 100
-        oifname {port} ct status dnat meta nfproto ipv4 {source4}
-        oifname {port} ct status dnat meta nfproto ipv6 {source6}
+        type nat hook postrouting priority -199
+        oifname != {port} accept
+        ct status & dnat == 0 accept
+        meta iif != 0 goto client_source
+        ip daddr @frontends4 goto client_source
+        ip6 daddr @frontends6 goto client_source
+        masquerade
     }}
     chain from_domain {{ type filter hook prerouting priority -300; iifname {port} meta mark set 0; }}
-    chain to_domain {{ type filter hook postrouting priority 300; oifname {port} meta mark set 0; }}
+    chain to_domain {{ type filter hook postrouting priority 300; oifname {port} meta mark set 0; {disguised} }}
     chain input {{
         type filter hook input priority 0
         iifname {port} udp dport {{ {vxlan}, {geneve} }} counter drop comment "tunnel packet from the domain"
@@ -69,8 +96,14 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
         type route hook output priority -150
         ct direction reply ct mark & {REPLY_MARK} != 0 meta mark set meta mark | {REPLY_MARK}
     }}
+    chain relay {{
+        ip daddr @frontends4 return
+        ip6 daddr @frontends6 return
+        {relayed}
+    }}
     chain forward {{
         type filter hook forward priority 0
+        iifname {port} oifname {port} ct direction original jump relay
         ct status dnat accept
         iifname {port} counter drop comment "forwarding from the domain"
         oifname {port} counter drop comment "forwarding into the domain"
@@ -80,10 +113,15 @@ pub(super) fn script(options: &HostOptions, [vxlan, geneve]: [u16; 2]) -> String
     )
 }
 
-/// The elements of a map of one family's node ports.
+fn family(address: &IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// The elements of a set or map of one family's node ports.
 fn elements(options: &HostOptions, ipv4: bool, element: fn(&NodePort, &SocketAddr) -> Option<String>) -> String {
     let ports = options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4);
-    match Vec::from_iter(ports.filter_map(|(key, target)| element(key, target))) {
+    let unique = BTreeSet::from_iter(ports.filter_map(|(key, target)| element(key, target)));
+    match Vec::from_iter(unique) {
         elements if elements.is_empty() => String::new(),
         elements => format!("elements = {{ {} }};", elements.join(", ")),
     }
@@ -110,7 +148,7 @@ fn zone(key: &NodePort, target: &SocketAddr) -> Option<String> {
     (key.protocol == ServiceProtocol::Udp).then(|| format!("{} : {zone}", key.port))
 }
 
-/// Uses the host's own address if possible, so that policies can tell the clients of node ports from the host's
+/// Uses the host's own address if possible, so that policies can tell the clients of its translated ports from the host's
 /// processes.
 ///
 /// The client's port is kept where possible. When a client reuses a port, conntrack forgets the old connection although

@@ -75,9 +75,10 @@ impl HostPort {
                 .is_none()
         });
         let options = port.options.host.clone().unwrap_or_default();
+        let own = Vec::from_iter(port.addresses.keys().copied());
         Ok(Self {
             interface,
-            firewall: firewall::script(&options, tunnel_ports),
+            firewall: firewall::script(&options, &own, tunnel_ports),
         })
     }
 

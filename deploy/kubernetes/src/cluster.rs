@@ -22,6 +22,8 @@ pub struct Name {
 /// What a group of Fabric objects is rendered from, in the order in which they are applied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
+    /// The policy for the pods whose labels do not fit their endpoints.
+    Isolated,
     Node(String),
     /// By the description of its endpoint.
     Pod(String),
@@ -29,6 +31,8 @@ pub enum Source {
     /// The policy that allows what no NetworkPolicy isolates. It follows them, so that a first start opens no pod.
     Default,
     Service(Name),
+    /// Those of a pod, by the description of its endpoint.
+    HostPorts(String),
 }
 
 /// An object that was created, changed or deleted.
@@ -70,11 +74,15 @@ pub struct Cluster {
     pub(crate) services: BTreeMap<Name, Service>,
     /// By service, and then by their own name.
     pub(crate) slices: BTreeMap<Name, BTreeMap<String, EndpointSlice>>,
+    /// The Service of each slice.
+    slice_owners: BTreeMap<Name, Name>,
     /// The external addresses of the Services of type LoadBalancer.
     pub(crate) assigned: BTreeMap<Name, Vec<IpAddr>>,
     /// The `externalIPs` that are served.
     pub(crate) external_ips: BTreeMap<Name, Vec<IpAddr>>,
     pub(crate) domain: Domain,
+    /// Fabric's cluster version is too old for load balancers that intercept addresses.
+    pub(crate) cannot_intercept: bool,
     /// The sources that must be rendered again.
     pub outdated: BTreeSet<Source>,
 }
@@ -139,7 +147,7 @@ impl Cluster {
     }
 
     pub(crate) fn outdate_all(&mut self) {
-        self.outdated.insert(Source::Default);
+        self.outdated.extend([Source::Isolated, Source::Default]);
         self.outdated.extend(self.nodes.keys().cloned().map(Source::Node));
         self.outdated.extend(self.pods.keys().cloned().map(Source::Pod));
         self.outdate_users_of_nodes();
@@ -152,16 +160,19 @@ impl Cluster {
     fn outdate_users_of_nodes(&mut self) {
         self.outdate_policies();
         self.outdated.extend(self.services.keys().cloned().map(Source::Service));
+        let mapped = self.pods.iter().filter(|(_, it)| !it.host_ports.is_empty());
+        self.outdated
+            .extend(mapped.map(|(key, _)| Source::HostPorts(key.clone())));
     }
 
     /// The object that events about a source refer to.
     pub(crate) fn reference(&self, source: &Source) -> Option<ObjectReference> {
         match source {
             Source::Node(name) => self.nodes.get(name).map(|it| it.reference.clone()),
-            Source::Pod(key) => self.pods.get(key).map(|it| it.reference.clone()),
+            Source::Pod(key) | Source::HostPorts(key) => self.pods.get(key).map(|it| it.reference.clone()),
             Source::Policy(name) => self.policies.get(name).map(reference),
             Source::Service(name) => self.services.get(name).map(reference),
-            Source::Default => None,
+            Source::Isolated | Source::Default => None,
         }
     }
 
@@ -185,17 +196,27 @@ impl Cluster {
             self.outdate_policies();
         }
         set(&mut self.pods, key.clone(), pod);
-        self.outdated.insert(Source::Pod(key));
+        self.outdated.extend([Source::Pod(key.clone()), Source::HostPorts(key)]);
     }
 
     fn set_slice(&mut self, update: Update<EndpointSlice>) {
-        let Name { namespace, name: own } = Name::of(&*update.object);
-        let Some(name) = update.object.labels().get("kubernetes.io/service-name").cloned() else {
-            return;
-        };
-        let service = Name { namespace, name };
+        let slice = Name::of(&*update.object);
+        let name = update.object.labels().get("kubernetes.io/service-name").cloned();
+        let service = name.map(|name| Name { name, ..slice.clone() });
+        let former = self.slice_owners.remove(&slice);
+        if let Some(former) = former.filter(|it| Some(it) != service.as_ref()) {
+            self.set_slice_of(former, slice.name.clone(), None);
+        }
+        let Some(service) = service else { return };
+        if !update.is_deleted {
+            self.slice_owners.insert(slice.clone(), service.clone());
+        }
+        self.set_slice_of(service, slice.name, update.current());
+    }
+
+    fn set_slice_of(&mut self, service: Name, name: String, slice: Option<EndpointSlice>) {
         let mut slices = self.slices.remove(&service).unwrap_or_default();
-        set(&mut slices, own, update.current());
+        set(&mut slices, name, slice);
         set(
             &mut self.slices,
             service.clone(),
@@ -211,7 +232,8 @@ impl Cluster {
             return;
         };
         if let Some(description) = either.container() {
-            self.outdated.insert(Source::Pod(description.to_owned()));
+            self.outdated
+                .extend([Source::Pod, Source::HostPorts].map(|it| it(description.to_owned())));
         } else if id.kind != ENDPOINT {
             if current.map(|it| &it.spec) != previous.as_ref().map(|it| &it.spec) {
                 self.outdate_all();

@@ -14,9 +14,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::domain::Id;
 use crate::fabric::{self, DEFAULT_API};
 use crate::pod::{Labels, Pod};
-use crate::render::policy;
+use crate::render::{host_ports, policy};
 
 /// The error codes of the CNI specification.
 const INVALID_CONFIGURATION: u32 = 7;
@@ -78,8 +79,14 @@ async fn complete(command: &str, input: &mut Value) -> Result<(), Failure> {
     let selecting = policies.iter().filter(|it| policy::selects(it, pod.labels()));
     let deadline = Instant::now() + POLICY_TIMEOUT;
     for policy in selecting {
-        await_policy(&daemon, policy, deadline).await.map_err(try_again)?;
+        let (wanted, title) = (
+            policy::isolation(policy),
+            format!("NetworkPolicy {}", policy.name_any()),
+        );
+        let stored = await_object(&daemon, &wanted.id, &wanted.spec["description"], &title, deadline);
+        stored.await.map_err(try_again)?;
     }
+    await_host_ports(&daemon, &pod, deadline).await.map_err(try_again)?;
     (input["labels"], input["description"]) = (json!(labels), Pod::description(&pod).into());
     Ok(())
 }
@@ -113,19 +120,41 @@ async fn read_pod(
     Ok((pod, labels, policies.items))
 }
 
-/// Waits until this host stores the policy's current revision. It is then in force before any later endpoint is.
-async fn await_policy(daemon: &fabric::Client, policy: &NetworkPolicy, deadline: Instant) -> anyhow::Result<()> {
-    let wanted = policy::isolation(policy);
+/// Without their load balancers, a pod's host ports would count as ports of the node, which its other pods may all reach.
+async fn await_host_ports(daemon: &fabric::Client, pod: &core::Pod, deadline: Instant) -> anyhow::Result<()> {
+    let node_address = pod.status.as_ref().and_then(|it| it.host_ip.as_ref()?.parse().ok());
+    match Pod::new(pod).and_then(|it| host_ports::first(&it, node_address)) {
+        Some(id) if daemon.cluster_version().await? >= host_ports::SINCE => {
+            await_object(
+                daemon,
+                &id,
+                &Pod::description(pod).into(),
+                "the pod's hostPort",
+                deadline,
+            )
+            .await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits until this host stores an object with this description. It is then in force before any later endpoint is.
+async fn await_object(
+    daemon: &fabric::Client,
+    id: &Id,
+    description: &Value,
+    title: &str,
+    deadline: Instant,
+) -> anyhow::Result<()> {
     loop {
-        match daemon.get(&wanted.id).await {
-            Ok(stored) if stored.spec["description"] == wanted.spec["description"] => return Ok(()),
+        match daemon.get(id).await {
+            Ok(stored) if stored.spec["description"] == *description => return Ok(()),
             Ok(_) | Err(fabric::Error::Refused(_)) => {}
             Err(error) => return Err(error.into()),
         }
         ensure!(
             Instant::now() < deadline,
-            "NetworkPolicy {} is not in force yet; see its events, and check that fabric-kube runs",
-            policy.name_any()
+            "{title} is not in force yet; see its events, and check that fabric-kube runs"
         );
         sleep(POLL_INTERVAL).await;
     }

@@ -91,6 +91,11 @@ impl Client {
         .await
     }
 
+    pub(crate) async fn cluster_version(&self) -> Result<u16, Error> {
+        let node: Value = self.call(Method::GET, "/v1/node", &Value::Null).await?;
+        u16::deserialize(&node["cluster_version"]).map_err(unavailable)
+    }
+
     /// Succeeds if the object does not exist.
     pub(crate) async fn delete(&self, id: &Id) -> Result<(), Error> {
         match self.call::<Value>(Method::DELETE, &self.path(id), &Value::Null).await {

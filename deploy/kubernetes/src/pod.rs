@@ -1,11 +1,11 @@
-//! The labels of a pod's endpoint.
+//! What the network needs of a pod: the labels of its endpoint, and its host ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1 as core;
 use kube::ResourceExt as _;
 
-use crate::names::{self, NAMESPACE_LABEL, NODE_LABEL};
+use crate::names::{self, ISOLATED_LABEL, NAMESPACE_LABEL, NODE_LABEL};
 
 /// The number of labels that an endpoint may have.
 const LABELS_MAX: usize = 32;
@@ -20,6 +20,9 @@ pub struct Pod {
     labels: Labels,
     /// The labels that stand for its named ports.
     pub(crate) named_ports: Labels,
+    pub(crate) node: String,
+    /// The ports that have a `hostPort`, until the pod has ended.
+    pub(crate) host_ports: Vec<core::ContainerPort>,
 }
 
 /// Policies use more of a pod's labels than its endpoint can have.
@@ -40,6 +43,11 @@ impl Pod {
         let ports = sidecars
             .chain(&spec.containers)
             .flat_map(|it| it.ports.iter().flatten());
+        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+        let has_ended = matches!(phase, Some("Succeeded" | "Failed"));
+        // kubelet does not map the ports of init containers.
+        let host_ports = spec.containers.iter().flat_map(|it| it.ports.iter().flatten());
+        let host_ports = host_ports.filter(|it| it.host_port.is_some_and(|port| port > 0) && !has_ended);
         let named_ports = Labels::from_iter(ports.filter_map(|port| {
             let key = names::port_label(&names::protocol(port.protocol.as_deref()), port.name.as_ref()?);
             Some((key, port.container_port.to_string()))
@@ -55,6 +63,8 @@ impl Pod {
             reference: crate::cluster::reference(pod),
             labels,
             named_ports,
+            node: spec.node_name.clone()?,
+            host_ports: host_ports.cloned().collect(),
         })
     }
 
@@ -66,6 +76,14 @@ impl Pod {
 
     pub(crate) fn has_too_many_labels(&self) -> bool {
         self.labels.len() > LABELS_MAX
+    }
+
+    /// The labels with which it is cut off from all but its node.
+    pub(crate) fn isolating_labels(&self) -> Labels {
+        let mut labels = self.labels.clone();
+        labels.retain(|key, _| key == NAMESPACE_LABEL || key == NODE_LABEL);
+        labels.insert(ISOLATED_LABEL.into(), "true".into());
+        labels
     }
 
     /// The labels of its endpoint. If not all fit, those whose keys are in `used` come first.

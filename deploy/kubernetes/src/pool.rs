@@ -105,6 +105,18 @@ pub fn assign(cluster: &mut Cluster) {
             .current
             .filter(|current| is_wanted(current) && usage.claim(*current, it.name, it.spec));
     }
+    // A Service that is edited must not displace a younger one.
+    for &(name, service) in &services {
+        for (spec, address) in service
+            .spec
+            .iter()
+            .flat_map(|spec| external_ips(spec).map(move |it| (spec, it)))
+        {
+            if cluster.external_ips.get(name).is_some_and(|it| it.contains(&address)) {
+                usage.claim(address, name, spec);
+            }
+        }
+    }
     let mut served = BTreeMap::<Name, Vec<IpAddr>>::new();
     for &(name, service) in &services {
         let claimed = service

@@ -74,9 +74,13 @@ impl Config {
         let argument = |key| arguments.split(';').find_map(|pair| pair.strip_prefix(key));
         let listed = argument("IP=").unwrap_or_default().split_terminator(',');
         let addresses = listed.chain(self.runtime.ips.iter().map(String::as_str));
-        let names = ["K8S_POD_NAME=", "NERDCTL_CNI_DHCP_HOSTNAME="]
+        // Any user of a Kubernetes cluster can choose a pod's name. Podman passes a container's name as both of these.
+        let (name, namespace) = (argument("K8S_POD_NAME="), argument("K8S_POD_NAMESPACE="));
+        let is_pod = argument("K8S_POD_UID=").is_some() || namespace.is_some() && namespace != name;
+        let names = name
+            .filter(|_| !is_pod)
             .into_iter()
-            .filter_map(argument);
+            .chain(argument("NERDCTL_CNI_DHCP_HOSTNAME="));
         let aliases = self.runtime.aliases.get(&self.name).unwrap_or(&self.runtime.aliases);
         let aliases = aliases.as_array().into_iter().flatten().filter_map(Value::as_str);
         Ok(Requested {
@@ -169,5 +173,24 @@ impl From<Problem> for Failure {
             _ => FAILED,
         };
         Self::new(code, message(&problem))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_get_their_names_and_kubernetes_pods_do_not() {
+        let config = json!({"cniVersion": "1.0.0", "domain": "red", "network": "lan"});
+        let config = Config::deserialize(config).unwrap();
+        for (arguments, expected) in [
+            ("K8S_POD_NAME=db", &["db"][..]),
+            ("K8S_POD_NAMESPACE=db;K8S_POD_NAME=db", &["db"]),
+            ("K8S_POD_NAMESPACE=shop;K8S_POD_NAME=www.example.org", &[]),
+            ("K8S_POD_NAMESPACE=db;K8S_POD_NAME=db;K8S_POD_UID=1", &[]),
+        ] {
+            assert_eq!(config.requested(arguments).unwrap().names, expected, "{arguments}");
+        }
     }
 }

@@ -132,7 +132,7 @@ fn balancers(
     let (mut balancers, mut taken) = (BTreeMap::new(), BTreeMap::new());
     for ((_, name), spec) in &view.edge.balancers {
         let mut frontends = Vec::new();
-        for &address in spec.addresses.iter() {
+        for address in spec.all_addresses() {
             let ports = || spec.ports.iter().map(|it| (address, it.protocol, it.port));
             let other = floating.get(&address).map(|(other, _)| format!("FloatingIP {other}"));
             let other = other.or_else(|| ports().find_map(|port| Some(format!("LoadBalancer {}", taken.get(&port)?))));
@@ -165,6 +165,7 @@ fn frontend(
     segments: &Segments,
     edge: &Edge,
 ) -> Result<Frontend, Cause> {
+    let intercepts = spec.intercept.contains(&address);
     if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pool_contains(address)) {
         return Ok(Frontend {
             address,
@@ -182,7 +183,7 @@ fn frontend(
     let (network, segment) = segments
         .applied
         .iter()
-        .find(|(network, _)| spec.may_use(network) && has_it(network))
+        .find(|(network, _)| spec.may_use(network) && (intercepts || has_it(network)))
         .ok_or(Cause::NoSubnetOrPool(address))?;
     let scope = segment.router.as_ref().map_or_else(
         || [network.clone()].into(),

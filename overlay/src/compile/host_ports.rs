@@ -39,7 +39,7 @@ pub(super) fn configure(ports: &mut BTreeMap<EndpointName, Port>, admitted: &End
             node_ports: BTreeMap::new(),
         };
         for balancer in edge.balancers.values() {
-            for frontend in balancer.frontends.iter().filter(|it| it.scope.contains(&port.network)) {
+            for frontend in balancer.own_frontends().filter(|it| it.scope.contains(&port.network)) {
                 // A gateway would refuse the host's address as an inner one.
                 if frontend.network.is_none() {
                     Arc::make_mut(&mut port.options.routes).insert(frontend.address.into());

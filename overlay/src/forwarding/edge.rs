@@ -93,7 +93,7 @@ pub struct Balancer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frontend {
     pub address: IpAddr,
-    /// The network whose subnet has it; `None` if it is external.
+    /// The network whose subnet has it, or that intercepts it; `None` if it is external.
     pub network: Option<NetworkName>,
     /// The networks of its clients and backends.
     pub scope: BTreeSet<NetworkName>,
@@ -161,9 +161,9 @@ impl Edge {
             .find(|(_, gateway)| gateway.networks.contains(network))
     }
 
-    /// The addresses of all load balancers.
+    /// The own addresses of all load balancers.
     pub fn frontends(&self) -> impl Iterator<Item = &Frontend> {
-        self.balancers.values().flat_map(|it| &it.frontends)
+        self.balancers.values().flat_map(Balancer::own_frontends)
     }
 
     /// The gateway nodes other than this host.
@@ -218,6 +218,15 @@ impl Gateway {
             .map(Label::as_str)
             .chain(self.spec.interface.iter().chain(&hops).map(String::as_str));
         Hash::of("uplink", &Vec::from_iter(parts)).to_u64()
+    }
+}
+
+impl Balancer {
+    /// Its frontends without the intercepted addresses, for which nothing in the domain answers.
+    pub fn own_frontends(&self) -> impl Iterator<Item = &Frontend> {
+        self.frontends
+            .iter()
+            .filter(|it| !self.spec.intercept.contains(&it.address))
     }
 }
 

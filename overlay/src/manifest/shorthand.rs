@@ -27,7 +27,9 @@ impl Content {
     fn of(field: &str) -> Self {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
-            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" => Self::Address,
+            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" | "intercept" => {
+                Self::Address
+            }
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
             | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
-use fabric_tests::netns::{inside, output};
+use fabric_tests::netns::{command, inside, output, run};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, Object, Tenant, back, lan, object, router};
@@ -25,6 +25,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("hosts_and_workloads_reach_each_other", reach),
         step("a_node_port_leads_to_workloads_and_to_hosts", node_ports),
         step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
+        step("only_the_hosts_own_connections_have_the_ports_address", foreign_rules),
         step("a_host_port_connects_nothing_but_its_host", isolation),
         step("a_host_port_survives_a_firewall_reload_and_leaves_nothing", lifetime),
     ]
@@ -192,6 +193,39 @@ fn udp_flow(lab: &Lab) -> Result<()> {
             })?;
         }
     }
+    site.remove()
+}
+
+/// Another program publishes the VM on a port of fab1, and masquerades its clients as `portmap` does.
+fn foreign_rules(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "published")?;
+    let (host, [ipv4, ipv6]) = (site.netns("fab1"), FAR.addresses());
+    let nft = |script: &str| run(command(&host, "nft").arg(script));
+    let publish = |priority: i32| {
+        nft(&format!(
+            "table inet other; delete table inet other; table inet other {{
+                chain publish {{ tcp dport 8126 dnat ip to {ipv4}:{PORT}; tcp dport 8126 dnat ip6 to [{ipv6}]:{PORT}; }}
+                chain inbound {{ type nat hook prerouting priority -100; jump publish; }}
+                chain local {{ type nat hook output priority -100; jump publish; }}
+                chain source {{ type nat hook postrouting priority {priority}; ct status dnat masquerade; }}
+            }}"
+        ))
+    };
+    for priority in [100, 99, -150] {
+        publish(priority)?;
+        site.connects("fab3", own(0), 8126, "vm", own(0))?;
+        site.connects("vm", own(0), 8126, "vm", own(0))?;
+        site.connects("fab1", own(0), 8126, "vm", PORTS[0].addresses())?;
+    }
+    // Of chains with equal priorities, the latest comes first.
+    publish(-199)?;
+    for (client, addresses) in [("fab3", own(0)), ("vm", PORTS[0].addresses())] {
+        for address in addresses {
+            let outcome = site.connect(client, (address, 8126).into(), "vm");
+            ensure!(outcome.is_err(), "{client} connects through {address}: {outcome:?}");
+        }
+    }
+    nft("delete table inet other")?;
     site.remove()
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It keeps no state of its own, so after any lasting failure it exits, and another instance starts afresh.
 
+mod fallback;
 mod feedback;
 mod lease;
 mod sync;

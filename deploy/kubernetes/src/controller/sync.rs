@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::fallback;
 use super::feedback::{Feedback, Reason};
 use super::watch::Listing;
 use crate::cluster::{Change, Cluster, Source};
 use crate::domain::{Id, LOAD_BALANCER, Stored};
 use crate::fabric::{self, Error, Refusal};
 use crate::pool;
-use crate::render::{Object, Renderer, policy};
+use crate::render::{Object, Renderer, host_ports};
 
 /// An apply that exceeds one of Fabric's atomic batches would deny the domain's traffic while it is written.
 const BATCH_OBJECTS_MAX: usize = 256;
@@ -108,6 +109,7 @@ impl Synchronizer {
         balancers
             .into_iter()
             .for_each(|(id, object)| cluster.apply(Change::Fabric(id, object)));
+        cluster.cannot_intercept = listing.cluster_version < host_ports::SINCE;
         let urgent = std::mem::take(&mut cluster.outdated);
         cluster.outdate_all();
         self.backlog = &cluster.outdated - &urgent;
@@ -146,7 +148,7 @@ impl Synchronizer {
 
     /// Returns the sources that Fabric has refused. They never hold up the others.
     async fn apply(&mut self, cluster: &Cluster, writes: Vec<Write>) -> Result<BTreeSet<Source>, Error> {
-        let (mut batches, mut refused) = (batches(writes), BTreeSet::new());
+        let (mut batches, mut refused) = (batches(writes), BTreeMap::<Source, usize>::new());
         while let Some(mut batch) = batches.pop_front() {
             let objects = Vec::from_iter(batch.iter().flat_map(|it| &it.objects));
             let refusal = match self.daemon.apply(&objects).await {
@@ -161,27 +163,25 @@ impl Synchronizer {
             if blamed.is_empty() {
                 batches.push_front(batch.split_off(batch.len() / 2));
             }
-            for (source, messages) in blamed {
-                let is_first = refused.insert(source.clone());
-                // A pod's endpoint that has changed meanwhile is rendered again anyway.
-                if is_first && !(matches!(source, Source::Pod(_)) && refusal.code == "precondition_failed") {
-                    self.feedback.report(cluster, &source, Reason::Refused, messages);
-                    batch.extend(self.isolate_only(cluster, source));
-                }
-            }
             if !batch.is_empty() {
                 batches.push_front(batch);
             }
+            for (source, messages) in blamed {
+                let refusals = refused.entry(source.clone()).or_default();
+                *refusals += 1;
+                // A pod's endpoint that has changed meanwhile is rendered again anyway.
+                if *refusals == 1 && !(matches!(source, Source::Pod(_)) && refusal.code == "precondition_failed") {
+                    self.feedback.report(cluster, &source, Reason::Refused, messages);
+                }
+                if let Some(objects) = fallback::objects(&self.daemon, cluster, &source, *refusals).await? {
+                    self.want(&source, &objects);
+                    if !objects.is_empty() {
+                        batches.push_front(vec![Write { source, objects }]);
+                    }
+                }
+            }
         }
-        Ok(refused)
-    }
-
-    /// A policy that cannot be applied still isolates its pods, and loses the rules of its earlier revision.
-    fn isolate_only(&mut self, cluster: &Cluster, source: Source) -> Option<Write> {
-        let Source::Policy(name) = &source else { return None };
-        let objects = vec![policy::isolation(cluster.policies.get(name)?)];
-        self.want(&source, &objects);
-        Some(Write { source, objects })
+        Ok(refused.into_keys().collect())
     }
 
     fn record(&mut self, objects: &[&Object], versions: Vec<Value>) {

@@ -26,6 +26,7 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(50);
 pub(super) struct Listing {
     pub(super) began: Instant,
     pub(super) objects: Vec<Stored>,
+    pub(super) cluster_version: u16,
 }
 
 #[derive(Debug)]
@@ -171,6 +172,7 @@ async fn listings(daemon: fabric::Client, sender: Sender<Message>) -> Option<()>
 
 async fn list(daemon: &fabric::Client) -> Result<Listing, fabric::Error> {
     let (began, mut objects) = (Instant::now(), Vec::new());
+    let cluster_version = daemon.cluster_version().await?;
     let mut watch = daemon
         .watch("kinds=endpoints,securitypolicies,loadbalancers&seconds=0")
         .await?;
@@ -179,7 +181,13 @@ async fn list(daemon: &fabric::Client) -> Result<Listing, fabric::Error> {
             match event {
                 Event::Added { object } => objects.push(object),
                 Event::Deleted(_) => {}
-                Event::Synced => return Ok(Listing { began, objects }),
+                Event::Synced => {
+                    return Ok(Listing {
+                        began,
+                        objects,
+                        cluster_version,
+                    });
+                }
             }
         }
     }

@@ -3,6 +3,7 @@
 //! Fabric takes the first rule that matches, whereas NetworkPolicies add up. All their allow rules therefore share one
 //! priority, above that of the rules that isolate the selected pods.
 
+pub(crate) mod host_ports;
 mod node;
 pub(crate) mod policy;
 mod selector;
@@ -17,12 +18,13 @@ use serde_json::{Value, json};
 use self::selector::Selector;
 use crate::cluster::{Cluster, Source};
 use crate::domain::{Id, POLICY};
-use crate::names::NODE_LABEL;
+use crate::names::{ISOLATED_LABEL, NODE_LABEL};
 
 /// The priorities of the rendered policies. All are below Fabric's default, so an operator's policies come first.
 #[derive(Debug, Clone, Copy)]
 enum Priority {
     OwnNode = 110,
+    IsolateFully = 105,
     Allow = 100,
     Isolate = 99,
     Default = 98,
@@ -88,37 +90,51 @@ impl<'a> Renderer<'a> {
     #[must_use]
     pub fn render(&self, source: &Source) -> Rendered {
         let rendered = match source {
+            Source::Isolated => Some(isolated_policy()),
             Source::Node(name) => node::render(self.cluster, name),
             Source::Pod(key) => self.relabel(key),
             Source::Policy(name) => policy::render(self.cluster, name),
             Source::Default => Some(default_policy()),
             Source::Service(name) => service::render(self, name),
+            Source::HostPorts(key) => host_ports::render(self.cluster, key),
         };
         rendered.unwrap_or_default()
     }
 
-    /// The pod's endpoints whose labels are outdated.
+    /// The pod's endpoints whose labels are outdated, or to which release 0.3 gave the pod's name as an alias.
     fn relabel(&self, key: &str) -> Option<Rendered> {
-        let mut rendered = Rendered::default();
+        let (pod, mut rendered) = (self.cluster.pods.get(key)?, Rendered::default());
         let used = || policy::used_keys(self.cluster.policies.values());
-        match self.cluster.pods.get(key)?.labels(used).map(|it| json!(it)) {
-            Err(error) => drop(rendered.problems.insert(error.to_string())),
-            Ok(labels) => {
-                for endpoint in self
-                    .cluster
-                    .domain
-                    .endpoints_of(key)
-                    .filter(|it| it.spec["labels"] != labels)
-                {
-                    let mut spec = endpoint.spec.clone();
-                    spec["labels"] = labels.clone();
-                    let (id, version) = (endpoint.id.clone(), Some(endpoint.version.clone()));
-                    rendered.objects.push(Object { id, version, spec });
-                }
+        let labels = json!(pod.labels(used).unwrap_or_else(|error| {
+            rendered.problems.insert(format!("{error}, so the pod is isolated"));
+            pod.isolating_labels()
+        }));
+        for endpoint in self.cluster.domain.endpoints_of(key) {
+            let mut spec = endpoint.spec.clone();
+            spec["labels"] = labels.clone();
+            if let Some(aliases) = spec.get_mut("aliases").and_then(Value::as_array_mut) {
+                aliases.retain(|it| it.as_str() != pod.reference.name.as_deref());
+            }
+            if spec != endpoint.spec {
+                let (id, version) = (endpoint.id.clone(), Some(endpoint.version.clone()));
+                rendered.objects.push(Object { id, version, spec });
             }
         }
         Some(rendered)
     }
+}
+
+fn isolated_policy() -> Rendered {
+    let spec = json!({
+        "description": "Isolates the pods that have more labels than NetworkPolicies can see",
+        "priority": Priority::IsolateFully as u16,
+        "appliesTo": Selector::default().having(ISOLATED_LABEL),
+        "ingress": [{"action": "deny"}],
+        "egress": [{"action": "deny"}],
+    });
+    let mut rendered = Rendered::default();
+    rendered.add(Id::new(POLICY, "kubernetes-isolated"), spec);
+    rendered
 }
 
 fn default_policy() -> Rendered {

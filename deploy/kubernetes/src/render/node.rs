@@ -26,9 +26,12 @@ pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     });
     rendered.add(id.clone(), endpoint);
 
-    // The clients of node ports have the node's own address, so only that of the host port is admitted.
-    let own = Vec::from_iter(addresses(cluster, name).iter().copied().map(IpNet::from));
-    let all = Vec::from_iter(node.addresses.iter().copied().map(IpNet::from).chain(own.clone()));
+    // Forwarded clients have the node's own address, so only that of the host port is admitted. In a family in which the
+    // node has no address, they have the host port's.
+    let own = addresses(cluster, name).iter().copied();
+    let all = Vec::from_iter(node.addresses.iter().copied().chain(own.clone()).map(IpNet::from));
+    let own = own.filter(|own| node.addresses.iter().any(|it| it.is_ipv4() == own.is_ipv4()));
+    let own = Vec::from_iter(own.map(IpNet::from));
     let policy = json!({
         "description": format!("{description} and its own pods"),
         "priority": Priority::OwnNode as u16,

@@ -156,6 +156,14 @@ pub(crate) fn isolation(policy: &NetworkPolicy) -> Object {
     object(policy, "-isolate", Priority::Isolate, &subject(policy), &rules)
 }
 
+/// Like [`isolation`], for all pods of the namespace.
+pub(crate) fn namespace_isolation(policy: &NetworkPolicy) -> Object {
+    let mut object = isolation(policy);
+    object.spec["appliesTo"] =
+        json!(Selector::default().with(NAMESPACE_LABEL, &policy.namespace().unwrap_or_default()));
+    object
+}
+
 /// Whether a policy applies to a pod of its namespace that has these labels.
 pub(crate) fn selects(policy: &NetworkPolicy, labels: &Labels) -> bool {
     pod_selector(policy).is_none_or(|it| matches(it, labels))

@@ -14,7 +14,7 @@ use crate::domain::{Id, LOAD_BALANCER};
 use crate::{names, pool};
 
 /// Fabric's limits for one load balancer.
-const PORTS_MAX: usize = 64;
+pub(super) const PORTS_MAX: usize = 64;
 const BACKEND_BYTES_MAX: usize = 8 * 1024;
 /// A load balancer needs addresses or a selector, so one without backends selects a label that no endpoint has.
 const NO_BACKEND_LABEL: &str = "kube.fabric/no-backend";
@@ -45,10 +45,7 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
     }
     let is_sticky = spec.session_affinity.as_deref() == Some("ClientIP");
     for (position, (backends, ports)) in groups.into_iter().enumerate() {
-        let mut backends = match backends.is_empty() {
-            true => json!({"selector": Selector::default().having(NO_BACKEND_LABEL)}),
-            false => json!({"addresses": backends}),
-        };
+        let mut backends = backend_list(&backends);
         if same_host {
             backends["sameHost"] = true.into();
         }
@@ -70,6 +67,13 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
         );
     }
     Some(rendered)
+}
+
+pub(super) fn backend_list(addresses: &BTreeSet<IpAddr>) -> Value {
+    match addresses.is_empty() {
+        true => json!({"selector": Selector::default().having(NO_BACKEND_LABEL)}),
+        false => json!({"addresses": addresses}),
+    }
 }
 
 fn unsupported(service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = String> {
@@ -115,7 +119,10 @@ fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems:
         {
             problems.insert(match &spec.load_balancer_ip {
                 Some(wanted) if wanted.contains('.') == missing.is_ipv4() => {
-                    format!("loadBalancerIP {wanted} is not in the gateway's pool, or one of its ports is in use")
+                    format!(
+                        "loadBalancerIP {} is not in the gateway's pool, or one of its ports is in use",
+                        wanted.escape_default()
+                    )
                 }
                 _ => format!(
                     "the pool of the domain's gateway has no free {} address",

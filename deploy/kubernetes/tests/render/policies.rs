@@ -92,7 +92,10 @@ fn policy(spec: Value) -> Value {
 /// x/server is 10.244.0.11 on fab1, and x/client is 10.244.0.12 on fab2.
 fn two_pods(server: &Value, client: &Value) -> Site {
     let mut site = Site::with_nodes();
-    site.start(&pod("x", "server", "fab1", server, &json!([])), &json!(["10.244.0.11"]));
+    site.start(
+        &pod("x", "server", "fab1", server, &json!([])),
+        &json!(["10.244.0.11", "fd00:244::11"]),
+    );
     site.start(&pod("x", "client", "fab2", client, &json!([])), &json!(["10.244.0.12"]));
     site
 }
@@ -120,7 +123,8 @@ fn only_its_own_node_reaches_an_isolated_pod() {
     for (source, destination, port, expected) in [
         ("10.244.9.1", "10.244.0.11", "tcp/80", true),
         ("10.244.9.2", "10.244.0.11", "tcp/80", false),
-        // The client of a node port.
+        // The clients of a node port. The node has no IPv6 address.
+        ("fd00:244::9:1", "fd00:244::11", "tcp/80", false),
         ("192.0.2.1", "10.244.0.11", "tcp/80", false),
         ("10.244.0.11", "192.0.2.1", "tcp/10250", true),
         ("10.244.0.11", "192.0.2.1", "tcp/30080", false),
@@ -195,6 +199,7 @@ fn policies_and_pods_may_exceed_fabrics_limits() {
         json!({"podSelector": {}, "ingress": [{"from": Value::from_iter(needs_all)}]}),
     ));
     assert!(site.problems().contains("more of the pod's labels"));
+    assert!(!site.model().connects("10.244.0.12", "198.51.100.1", "tcp/80"));
 }
 
 #[test]
@@ -204,4 +209,32 @@ fn a_named_port_of_an_egress_ip_block_is_reported() {
         "{podSelector: {}, egress: [{to: [{ipBlock: {cidr: 10.0.0.0/8}}], ports: [{port: web}]}]}",
     )));
     assert!(site.problems().contains("needs port numbers"));
+}
+
+#[test]
+fn policies_see_both_ends_of_a_connection_to_a_host_port() {
+    let mut site = two_pods(&json!({}), &json!({"app": "client"}));
+    let ports = json!([{"containerPort": 80, "hostPort": 8126}, {"containerPort": 81, "hostPort": 8127, "hostIP": "127.0.0.1"}]);
+    let mut agent = pod("x", "agent", "fab2", &json!({"app": "agent"}), &ports);
+    site.start(&agent, &json!(["10.244.0.13", "fd00:244::13"]));
+    let servers =
+        |site: &mut Site| ["10.244.0.11", "10.244.0.12"].map(|it| site.model().servers(it, "192.0.2.2", "tcp/8126"));
+    let only_client = ["", "10.244.0.13:80"];
+    for (spec, expected) in [
+        (
+            "{podSelector: {}, ingress: [{from: [{podSelector: {matchLabels: {app: client}}}]}]}",
+            only_client,
+        ),
+        (
+            "{podSelector: {}, ingress: [{from: [{ipBlock: {cidr: 192.0.2.0/24}}]}]}",
+            ["", ""],
+        ),
+        ("{podSelector: {}, policyTypes: [Egress]}", ["", ""]),
+    ] {
+        site.set(&policy(yaml(spec)));
+        assert_eq!(servers(&mut site), expected, "{spec}");
+    }
+    agent["status"] = json!({"phase": "Succeeded"});
+    site.set(&agent);
+    assert_eq!(servers(&mut site), ["", "192.0.2.2:8126"]);
 }

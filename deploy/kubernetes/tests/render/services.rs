@@ -308,3 +308,30 @@ fn a_service_with_too_many_backends_keeps_some_of_each_family() {
     let (ipv6, ipv4): (Vec<_>, Vec<_>) = backends.partition(|it| it.to_string().contains(':'));
     assert!(ipv4.len() > 150 && ipv6.len() > 150, "{} {}", ipv4.len(), ipv6.len());
 }
+
+#[test]
+fn a_slice_leaves_its_service_with_its_label() {
+    let (mut site, mut slice) = (
+        site(),
+        slice("a", "[{name: http, port: 80}]", "[{addresses: [10.244.0.11]}]"),
+    );
+    site.set(&service("web", 1, "{}"));
+    site.set(&slice);
+    assert!(site.model().connects(CLIENT, "10.96.0.1", "tcp/80"));
+    slice["metadata"]["labels"] = json!({});
+    site.set(&slice);
+    assert!(!site.model().connects(CLIENT, "10.96.0.1", "tcp/80"));
+}
+
+#[test]
+fn an_edited_service_does_not_take_anothers_external_ip() {
+    let (mut site, external) = (site(), "{externalIPs: [203.0.113.17]}");
+    site.set(&slice("a", "[{name: http, port: 80}]", "[{addresses: [10.244.0.11]}]"));
+    site.set(&service("web", 1, external));
+    site.settle();
+    site.set(&service("earlier", 2, external));
+    assert_eq!(
+        site.model().servers(OUTSIDE, "203.0.113.17", "tcp/80"),
+        "10.244.0.11:80"
+    );
+}

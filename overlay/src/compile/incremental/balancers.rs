@@ -28,8 +28,11 @@ impl IncrementalState {
         };
         // An edit can change which of two clashing load balancers is the older.
         let may_clash = |it: &Balancer| {
-            it.frontends.len() < it.spec.addresses.len()
-                && it.spec.addresses.iter().any(|it| old.addresses.contains(it))
+            it.frontends.len() < it.spec.all_addresses().count()
+                && it
+                    .spec
+                    .all_addresses()
+                    .any(|address| old.all_addresses().any(|it| it == address))
         };
         if new != *old
             || self.forwarding.edge.balancers.values().any(may_clash)

@@ -23,27 +23,22 @@ impl Spec {
     /// does).
     #[must_use]
     pub fn required_version(&self) -> (u16, Option<&'static str>) {
-        if let Self::Network(spec) = self
-            && let Some(key) = spec.dhcp.as_ref().and_then(|it| it.recent_key())
-        {
-            return (7, Some(key));
-        }
-        if let Self::SecurityPolicy(spec) = self
-            && let Some(feature) = spec.rule_feature()
-        {
-            return (7, Some(feature));
-        }
-        if matches!(self, Self::LoadBalancer(spec) if spec.ports.iter().any(|it| it.node_port.is_some())) {
-            return (7, Some("ports.nodePort"));
-        }
-        if matches!(self, Self::LoadBalancer(spec) if spec.backends.same_host) {
-            return (7, Some("backends.sameHost"));
-        }
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
-        newer
-            .max_by_key(|field| field.since)
-            .map_or((since, None), |field| (field.since, Some(field.name)))
+        let newer = newer.map(|field| (field.since, Some(field.name)));
+        let nested = self.nested_version_7_field().map(|name| (7, Some(name)));
+        let newest = newer.chain(nested).max_by_key(|(version, _)| *version);
+        newest.unwrap_or((since, None))
+    }
+
+    fn nested_version_7_field(&self) -> Option<&'static str> {
+        match self {
+            Self::Network(spec) => spec.dhcp.as_ref()?.recent_key(),
+            Self::SecurityPolicy(spec) => spec.rule_feature(),
+            Self::LoadBalancer(spec) if spec.ports.iter().any(|it| it.node_port.is_some()) => Some("ports.nodePort"),
+            Self::LoadBalancer(spec) if spec.backends.same_host => Some("backends.sameHost"),
+            _ => None,
+        }
     }
 }
 

@@ -22,9 +22,15 @@ pub type PortNumber = Ranged<1, 65_535>;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LoadBalancerSpec {
     /// Virtual IPs: unused addresses of a subnet or of a gateway's pool.
-    #[schema(value_type = Vec<String>)]
+    #[serde(default)]
+    #[schema(value_type = Vec<String>, required = true)]
     pub addresses: Bounded<IpAddr, 8>,
-    /// The network of the internal addresses. It is needed only if subnets overlap there.
+    /// Addresses that belong to others, such as a host's. Only their `ports` are balanced, for the clients behind the
+    /// router of `network`.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub intercept: Bounded<IpAddr, 8>,
+    /// The network of the internal addresses. It is needed only if subnets overlap there, or with `intercept`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub network: Option<Label>,
@@ -157,6 +163,7 @@ impl Definition for LoadBalancerSpec {
         Field::new(6, "description"),
         Field::new(7, "owner").since(7),
         Field::new(8, "network").since(7),
+        Field::new(9, "intercept").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("ADDRESSES", Cell::Spec("addresses")),
@@ -170,6 +177,11 @@ impl Definition for LoadBalancerSpec {
 }
 
 impl LoadBalancerSpec {
+    /// Its own addresses, then the intercepted ones.
+    pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.iter().chain(&*self.intercept).copied()
+    }
+
     /// Whether its internal addresses may be in this network.
     pub(crate) fn may_use(&self, network: &Label) -> bool {
         self.network.as_ref().is_none_or(|it| it == network)
