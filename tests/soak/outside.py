@@ -5,6 +5,10 @@ ext0 ─── 203.0.113.0/24 ─── lan    wan ─── 198.51.100.0/24 ─
          2001:db8:e::/64                   2001:db8:f::/64
 """
 
+import os
+from pathlib import Path
+from subprocess import DEVNULL
+
 from . import lab
 from .machine import configure
 
@@ -33,6 +37,26 @@ async def start(bgp):
     await add_bridge("lan", 0, external(1))
     await lab.concurrently(plug_host(host) for host in [*([] if bgp else GATEWAY_NODES), MASQUERADING_HOST])
     await lab.ip(MASQUERADING_HOST, *configure("ext0", external(3), external(1)))
+    await start_vpn()
+
+
+async def start_vpn():
+    """A routing rule sends the masquerading host's HTTP through WireGuard. Its other traffic keeps the main table."""
+    keys = [await lab.run(None, "wg", "genkey") for _ in range(2)]
+    ends = [(ROUTER, 1, external(3)[0]), (MASQUERADING_HOST, 3, external(1)[0])]
+    for (name, number, peer), key, peer_key in zip(ends, keys, reversed(keys), strict=True):
+        # The control sockets of all namespaces share one directory.
+        device = f"soak{os.getpid()}-{number}"
+        await lab.spawn(name, "wireguard-go", "-f", device, stdout=DEVNULL)
+        await lab.eventually("wireguard-go starts", Path(f"/run/wireguard/{device}.sock").exists)
+        public = (await lab.run(None, "wg", "pubkey", stdin=peer_key)).strip()
+        settings = f"listen-port 51820 private-key /dev/stdin peer {public} endpoint {peer}:51820"
+        await lab.run(name, "wg", "set", device, *settings.split(), "allowed-ips", "0.0.0.0/0,::/0", stdin=key)
+        addresses = f"172.16.0.{number}", f"2001:db8:aa::{number}"
+        await lab.ip(name, f"link set {device} mtu 1500", *configure(device, addresses))
+    for prefix in PREFIXES:
+        commands = f"route add {prefix} dev {device} table 52\nrule add ipproto tcp dport 80 table 52"
+        await lab.run(MASQUERADING_HOST, "ip", "-6" if ":" in prefix else "-4", "-batch", "-", stdin=commands)
 
 
 async def add_bridge(name, number, addresses):

@@ -134,15 +134,18 @@ class SameHostTenant(Tenant):
         super().__init__(name, index, tunnels)
         self.local_backend = self.add_guest("local", self.client.host)
         self.add_guest("local", API_HOST)
-        self.internal = inner(BACK, 100)
+        self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
 
     def objects(self):
         yield from super().objects()
         backends = dict(selector=selector("local"), sameHost=True)
-        yield "LoadBalancer", "local", dict(addresses=self.internal, ports=served_ports(), backends=backends)
+        addresses = dict(addresses=self.internal, intercept=self.intercepted, network=NETWORKS[BACK])
+        yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
 
     def paths(self):
-        return super().paths() + self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
+        paths = self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
+        paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
+        return super().paths() + paths
 
 
 class NatTenant(Tenant):

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from . import lab
+from .outside import ROUTER
 
 NICENESS = -15
 BUFFER_BYTES = 8 << 20
@@ -31,7 +32,7 @@ def tune_all():
 
 
 def is_in_lab(process):
-    namespaces = (Path("/run/netns") / lab.netns(host) for host in lab.HOSTS)
+    namespaces = (Path("/run/netns") / lab.netns(host) for host in [*lab.HOSTS, ROUTER])
     return any(namespace.exists() and namespace.samefile(process / "ns/net") for namespace in namespaces)
 
 
