@@ -28,7 +28,7 @@ openstack_up() {
     exists outside || make_outside_segment
     in_workload outside ip address replace 2001:db8:e::1/64 dev br0 nodad
     write_cloud_config
-    fabricctl fab1 user create neutron --ttl 30d --out "$cloud/neutron.pem" >/dev/null
+    fabricctl fab1 user create neutron --role admin --ttl 30d --out "$cloud/neutron.pem" >/dev/null
     say "starting MariaDB and Keystone"
     start_database
     start_keystone

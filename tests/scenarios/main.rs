@@ -46,6 +46,7 @@ const PARALLEL: &[Scenario] = &[
     ("chains", chains::main),
     ("observe", services::observability),
     ("gateways", services::gateways),
+    ("verdicts", services::verdicts),
     ("limits", tenants::limits),
     ("endpoints", endpoints::main),
     ("services", workloads::services),

@@ -482,7 +482,7 @@ mod tests {
         assert!(error.contains("line 2") && error.contains("port"), "{error}");
         let error = parse("[wire]\nmax = 9\n").unwrap_err();
         assert!(
-            error.contains("line 2") && error.contains("wire versions 1 to 7, not 9"),
+            error.contains("line 2") && error.contains("wire versions 1 to 8, not 9"),
             "{error}"
         );
         let error = parse("[node]\nname = \"Host_1\"\n").unwrap_err();

@@ -54,6 +54,8 @@ pub(super) enum Call {
     FlowsWithSteps(Label, Filter),
     /// Like `Health`, but with `Vec<Peer>`.
     HealthWithEncryption,
+    /// Returns `HostRouting`. It needs cluster version 8.
+    Routing(Tuple),
 }
 
 /// Captured frames, and how many were missed.
@@ -141,6 +143,7 @@ impl Agent {
                 encode((Vec::from_iter(complete), more))
             }),
             Call::Usage(domain) => self.host_usage(&domain).await.and_then(encode),
+            Call::Routing(tuple) => self.maps.routing(tuple).map_err(internal).and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,
             Call::ChainProblems(domain) => {

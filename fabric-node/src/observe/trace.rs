@@ -23,6 +23,8 @@ use crate::display::node_names;
 use crate::gateway::routing;
 
 const PATHS_MAX: usize = 16;
+/// The cluster version that has [`Call::Routing`].
+const ROUTING_SINCE: u16 = 8;
 
 pub(crate) async fn trace(
     agent: &Arc<Agent>,
@@ -39,6 +41,8 @@ pub(crate) async fn trace(
     let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
     let zone = zone(&tracer, &query, tuple)?;
     tracer.enter_zone(zone);
+    let first_hosts = hosts(&tracer, &tracer.paths(tuple, None));
+    add_host_routing(agent, &mut tracer, tuple, first_hosts).await;
     // No backend health is set yet, so these paths cover all backends.
     let possible = tracer.paths(tuple, None);
     let mut health = agent.health(&hosts(&tracer, &possible), &mut coverage).await;
@@ -219,6 +223,20 @@ fn add_health(agent: &Agent, tracer: &mut Tracer, paths: &[Path], health: &BTree
         .node
         .membership
         .read(|replica| Health::read(replica, domain, &tracer.domain.edge, down));
+}
+
+/// Asks these hosts, and those that may have the destination as a node port, what they do with the destination.
+async fn add_host_routing(agent: &Agent, tracer: &mut Tracer, tuple: Tuple, mut hosts: BTreeSet<NodeId>) {
+    hosts.extend(tracer.node_port_hosts(tuple));
+    let membership = &agent.node.membership;
+    hosts.retain(|host| *host == membership.id() || membership.upgrade().agreed >= ROUTING_SINCE);
+    let reports = agent
+        .call_all(&hosts, &Call::Routing(tuple), &mut Coverage::default())
+        .await;
+    let reports = reports
+        .into_iter()
+        .map(|(host, report)| ((host, tuple.destination.ip()), report));
+    tracer.routing = reports.collect();
 }
 
 /// Compiles the domain again with the external machines, if a network uses EVPN.

@@ -195,7 +195,7 @@ impl Domain {
             ..Self::default()
         };
         for (name, balancer) in &forwarding.edge.balancers {
-            for frontend in &balancer.frontends {
+            for frontend in balancer.own_frontends() {
                 domain.names.entry(frontend.address).or_default().push(name.clone());
                 let segment = frontend.network.as_ref().and_then(|it| forwarding.networks.get(it));
                 domain.zones.extend(segment.map(|it| (name.clone(), it.conntrack_zone)));
@@ -293,8 +293,7 @@ impl Domain {
                 self.edge
                     .balancers
                     .get(name)?
-                    .frontends
-                    .iter()
+                    .own_frontends()
                     .map(|it| it.address)
                     .collect(),
             )

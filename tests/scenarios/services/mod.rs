@@ -1,6 +1,6 @@
 //! Gateways, floating IPs and load balancers, tested with curl and nginx.
 //!
-//! The topics share five labs. Every step creates its own domains, so it can also run alone.
+//! The topics share six labs. Every step creates its own domains, so it can also run alone.
 
 mod backends;
 mod balancers;
@@ -22,6 +22,8 @@ mod segment;
 mod site;
 mod supply;
 mod survival;
+mod verdicts;
+mod vpn;
 mod web;
 mod world;
 
@@ -63,6 +65,7 @@ pub(crate) fn translation() -> ExitCode {
         endings::steps(),
         segment::steps(),
         masquerade::steps(),
+        vpn::steps(),
         capacity::steps(),
         reject::steps(),
     ];
@@ -79,4 +82,8 @@ pub(crate) fn encryption() -> ExitCode {
 
 pub(crate) fn observability() -> ExitCode {
     on("observe", || World::up("observe"), observe::steps())
+}
+
+pub(crate) fn verdicts() -> ExitCode {
+    on("verdicts", || World::up("verdicts"), verdicts::steps())
 }

@@ -26,9 +26,9 @@ pub(super) fn zone_steps() -> Vec<Step<World>> {
 }
 
 /// They have the addresses of the guests `one` and `three`.
-const TWINS: [Nic; 2] = [Nic::lan("twin-one", 11), Nic::lan("twin-three", 13)];
+pub(super) const TWINS: [Nic; 2] = [Nic::lan("twin-one", 11), Nic::lan("twin-three", 13)];
 
-fn twin_objects() -> Vec<Object> {
+pub(super) fn twin_objects() -> Vec<Object> {
     let endpoints = TWINS.map(|nic| {
         let (mac, addresses) = (mac_text(nic.mac()), items(nic.addresses()));
         let spec = format!("network: twin, mac: '{mac}', addresses: [{addresses}], labels: {{app: twin}}");
@@ -39,7 +39,7 @@ fn twin_objects() -> Vec<Object> {
     [network, router].into_iter().chain(endpoints).collect()
 }
 
-fn twin_gateway(snat: Dual, pool: Dual) -> Object {
+pub(super) fn twin_gateway(snat: Dual, pool: Dual) -> Object {
     let (hops, snat, pool) = (items(NEXT_HOP), items(snat), items(pool));
     let spec = format!(
         "router: second, mode: nat, nodes: [fab1, fab2], interface: ext0, nextHops: [{hops}], snatAddresses: [{snat}],

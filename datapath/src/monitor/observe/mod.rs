@@ -2,15 +2,18 @@
 
 mod events;
 mod record;
+mod route;
 mod trace;
 
 use std::collections::HashMap;
 
 use aya::Ebpf;
+use aya::maps::lpm_trie::Key;
 use datapath_common::connection::{State, elapsed};
+use datapath_common::gateway::HostRoute;
 use datapath_common::nat::{TRANSLATION_REPLY, Translation};
 use datapath_common::observe::{BlockedName, Sample, SampleKey};
-use datapath_common::{Connection, ConnectionKey, FLOW_EDGE, FLOW_REPLY, Flow, FlowKey, Peer};
+use datapath_common::{Connection, ConnectionKey, FLOW_EDGE, FLOW_REPLY, Flow, FlowKey, Peer, RouteKey, Settings};
 use overlay::model::trace::Tuple;
 
 pub use self::events::FlowEvents;
@@ -35,6 +38,8 @@ pub struct Observer {
     filters: MapHandle<ConnectionKey, u32>,
     traced: MapHandle<SampleKey, Sample>,
     peers: MapHandle<u32, Peer>,
+    host_routes: MapHandle<Key<RouteKey>, HostRoute>,
+    settings: MapHandle<u32, Settings>,
 }
 
 /// By domain, zone and tuple.
@@ -59,6 +64,8 @@ impl Observer {
             filters: maps.handle(ebpf, "TRACE_FILTERS")?,
             traced: maps.handle(ebpf, "TRACED")?,
             peers: maps.handle(ebpf, "PEERS")?,
+            host_routes: maps.handle(ebpf, "HOST_ROUTES")?,
+            settings: maps.handle(ebpf, "SETTINGS")?,
         })
     }
 

@@ -12,6 +12,8 @@ use crate::model::stage::owner::longest_match;
 use crate::object::Kind;
 use crate::object::gateway::GatewayMode;
 
+const PROTECTED: &str = "gateways never send to the addresses of nodes, or to tunnel ports";
+
 impl Tracer {
     /// Calls `next` once for each backend, or once with the path unchanged if the destination is not a load balancer.
     pub(super) fn balance(
@@ -69,16 +71,26 @@ impl Tracer {
             gateway.spec.mode == GatewayMode::Host,
         );
         self.filter(&mut path, Direction::Egress, from, None);
-        if self.domain.edge.node_addresses.contains(&to.ip())
-            || masquerades && path.tuple.protocol == UDP && TUNNEL_PORTS.contains(&to.port())
-        {
-            return path.dropped(
-                "gateway_destination",
-                None,
-                "gateways never send to nodes or tunnel ports".into(),
-            );
+        let routing = self.routing_at(from.host, to.ip());
+        let is_tunnel_port = routing.map_or(path.tuple.protocol == UDP && TUNNEL_PORTS.contains(&to.port()), |it| {
+            it.is_tunnel_port
+        });
+        if self.is_protected(&path) || masquerades && is_tunnel_port {
+            return path.dropped("gateway_destination", None, PROTECTED.into());
         }
-        if self.snat(&mut path, from, (name, gateway)).is_none() {
+        let route = routing.filter(|_| masquerades).map(|it| {
+            let is_allowed = |name: &String| gateway.spec.interface.as_ref().is_none_or(|it| it == name);
+            it.masquerading.as_ref().filter(|(interface, _)| is_allowed(interface))
+        });
+        if route == Some(None) {
+            let why = format!("the host has no route to {} that the gateway may use", to.ip());
+            return path.dropped("unroutable", object, why);
+        }
+        let route = route.flatten();
+        if self
+            .snat(&mut path, from, (name, gateway), route.map(|(_, source)| *source))
+            .is_none()
+        {
             return path.dropped(
                 "gateway_source",
                 object,
@@ -87,17 +99,35 @@ impl Tracer {
         }
         if !masquerades {
             self.reach_gateway(&mut path, (name, gateway));
+            if self.is_protected(&path) {
+                return path.dropped("gateway_destination", None, PROTECTED.into());
+            }
         }
-        let is_service = self.domain.edge.frontends().any(|it| it.address == to.ip());
-        if is_service || self.floating.contains_key(&to.ip()) || gateway.spec.snat_addresses.contains(&to.ip()) {
+        if self.gateway_for(to.ip()).is_some() {
             return self.inbound(path);
         }
-        let Some(exit) = self.exit(&path, gateway) else {
+        let Some(exit) = route
+            .map(|(interface, _)| format!("out of {interface}"))
+            .or_else(|| self.exit(&path, gateway))
+        else {
             let why = format!("the node has learned no route to {}; check its BGP sessions", to.ip());
             return path.dropped("no_gateway", object, why);
         };
         path.step(Stage::Gateway, object, exit);
         path.end(object, "sent to the outside".into())
+    }
+
+    /// Whether the last host of a path refuses to send to its destination.
+    fn is_protected(&self, path: &Path) -> bool {
+        let to = path.tuple.destination.ip();
+        let routing = path.hosts.last().and_then(|host| self.routing_at(*host, to));
+        self.domain.edge.node_addresses.contains(&to) || routing.is_some_and(|it| it.is_protected)
+    }
+
+    /// The gateway that makes an address reachable from outside.
+    pub(super) fn gateway_for(&self, address: IpAddr) -> Option<(&Label, &Gateway)> {
+        let is_external = |it: &Gateway| it.spec.external_prefixes().any(|(_, prefix)| prefix.contains(&address));
+        self.domain.edge.gateways.iter().find(|(_, it)| is_external(it))
     }
 
     /// Describes how a packet leaves the last host of its path, if it can.
@@ -115,7 +145,13 @@ impl Tracer {
         ))
     }
 
-    fn snat(&self, path: &mut Path, from: Workload<'_>, (name, gateway): (&Label, &Gateway)) -> Option<()> {
+    fn snat(
+        &self,
+        path: &mut Path,
+        from: Workload<'_>,
+        (name, gateway): (&Label, &Gateway),
+        host_address: Option<IpAddr>,
+    ) -> Option<()> {
         let (source, member) = (
             path.tuple.source.ip(),
             self.domain.edge.members.get(&from.station.endpoint),
@@ -124,7 +160,7 @@ impl Tracer {
             _ if is_routed(gateway, source) => return Some(()),
             Some(floating) => (self.floating_ip(*floating), Some(*floating)),
             None if !matches!(path.tuple.protocol, 1 | 6 | 17 | 58) => return None,
-            None if gateway.spec.mode == GatewayMode::Host => (Some((Kind::Gateway, name)), None),
+            None if gateway.spec.mode == GatewayMode::Host => (Some((Kind::Gateway, name)), host_address),
             None => {
                 let blocks = member
                     .iter()
@@ -153,9 +189,7 @@ impl Tracer {
 
     pub(super) fn inbound(&self, mut path: Path) -> Vec<Path> {
         let to = path.tuple.destination.ip();
-        let exposes =
-            |it: &Gateway| it.spec.pool_contains(to) || it.spec.snat_addresses.contains(&to) || is_routed(it, to);
-        let Some((name, gateway)) = self.domain.edge.gateways.iter().find(|(_, it)| exposes(it)) else {
+        let Some((name, gateway)) = self.gateway_for(to) else {
             return path.dropped(
                 "no_translation",
                 None,

@@ -111,6 +111,9 @@ impl Tracer {
         }
         self.tunnel(&mut path, to.host);
         self.filter(&mut path, Direction::Ingress, to, from);
+        if let Some(paths) = self.filter_in_host(&path, to) {
+            return paths;
+        }
         let role = if address == path.tuple.destination.ip() {
             ""
         } else {

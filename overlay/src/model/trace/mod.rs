@@ -3,6 +3,7 @@
 mod edge;
 mod evpn;
 mod forward;
+mod host;
 mod path;
 mod policy;
 
@@ -12,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 
+pub use self::host::HostRouting;
 pub use self::path::{Path, Stage, Step, Tuple};
 pub use self::policy::{Check, Decision};
 use super::stage::owner::longest_match;
@@ -31,6 +33,10 @@ pub struct Tracer {
     pub active: BTreeMap<Label, Option<NodeId>>,
     /// The learned routes of gateway nodes that use BGP, each with a description of its next hops.
     pub learned: BTreeMap<NodeId, Vec<(IpNet, String)>>,
+    /// What hosts have reported about a destination. Without a report, a host is assumed to have a route.
+    pub routing: BTreeMap<(NodeId, IpAddr), HostRouting>,
+    /// The FDB keys of the host ports.
+    host_port_keys: Vec<(Vni, Mac)>,
     /// Stands for any external machine of a network that uses EVPN.
     machines: BTreeMap<NetworkName, FdbEntry>,
     /// Endpoints and load balancers by address.
@@ -110,7 +116,13 @@ impl Tracer {
             let entry = compile::evpn::fdb_entry(spec, &policies.selectors, None, Ipv4Addr::UNSPECIFIED);
             Some((name.clone(), entry))
         });
+        let host_ports = domain
+            .stations
+            .iter()
+            .filter(|(_, it)| host::is_host_port(&view, &it.endpoint));
         let mut tracer = Self {
+            routing: BTreeMap::new(),
+            host_port_keys: host_ports.map(|(key, _)| *key).collect(),
             machines: machines.collect(),
             learned: BTreeMap::new(),
             zone: 0,
@@ -175,7 +187,7 @@ impl Tracer {
         }
         if self.is_outside(source) {
             path.step(Stage::Source, None, format!("{source} is outside the domain"));
-            return self.inbound(path);
+            return self.reach_host(&path).unwrap_or_else(|| self.inbound(path));
         }
         // The endpoint that has the address in this zone may be detached, unlike one in an overlapping subnet.
         let named = self.names.get(&source).and_then(|it| self.view.endpoints.get(it));
@@ -189,7 +201,8 @@ impl Tracer {
             Some((Kind::Endpoint, &from.station.endpoint)),
             format!("{source} in network {}", from.network),
         );
-        self.balance(path, Some(from), &|path| self.forward(path, from))
+        self.bypass_host_port(&path, from)
+            .unwrap_or_else(|| self.balance(path, Some(from), &|path| self.forward(path, from)))
     }
 
     /// Whether packets from an address can only come through a gateway.
@@ -235,6 +248,10 @@ impl Tracer {
             Some(vni) => find(&|it| it == vni)?,
             None => find(&|it| self.zone_of(it) == self.zone).or_else(|| find(&|_| true))?,
         };
+        self.workload_at(key)
+    }
+
+    fn workload_at(&self, key: &(Vni, Mac)) -> Option<Workload<'_>> {
         let station = &self.domain.stations[key];
         let Location::Host(host) = station.place else {
             return None;

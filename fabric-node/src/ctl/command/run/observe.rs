@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use membership::id::Label;
+use overlay::text::escape;
 use serde::Serialize;
 
 use super::Session;
@@ -150,7 +151,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                 _ if new.is_empty() => {}
                 Output::Json => new
                     .iter()
-                    .try_for_each(|it| writeln!(self.out, "{}", serde_json::json!(it)))?,
+                    .try_for_each(|it| writeln!(self.out, "{}", escape(&serde_json::json!(it).to_string())))?,
                 Output::Yaml => show::documents(self.out, &new)?,
                 _ => observe::flows(&new)
                     .lines()
