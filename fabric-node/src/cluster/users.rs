@@ -2,11 +2,13 @@
 //!
 //! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which
 //! only recorded certificates of that name are accepted. That covers certificates from earlier releases too, and needs
-//! no clock. A user's latest record outlasts its certificate, so that a renewal finds the role.
+//! no clock. A user's latest record outlasts its certificate, and moves into the `Revoked` record, so that the next
+//! certificate finds the role.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use membership::id::{Label, NodeId, Scope};
 use membership::pki::{PkiError, Role, User, to_pem};
 use membership::record::{BATCH_RECORDS_MAX, Body, Key};
@@ -41,8 +43,13 @@ pub(crate) async fn issue(
     let life = Duration::from_secs(request.ttl_s);
     let records = records(view_reader);
     let mut latest = BTreeMap::from_iter(records.iter().map(|(key, user)| (&user.name, (key, user))));
-    let previous = latest.remove(name).map(|(_, user)| user);
-    let role = role(name, request, previous)?;
+    if latest.remove(name).is_none() && request.renew {
+        return Err(ApiError::not_found(format!(
+            "the user {name} is unknown or revoked; create it with `fabricctl user create {name} --role ROLE`"
+        )));
+    }
+    let previous = last_certificate(view_reader, name).and_then(|it| User::parse(&it).ok());
+    let role = role(request, previous.as_ref())?;
     if role.is_some() {
         require_version(view_reader)?;
     }
@@ -92,15 +99,9 @@ pub(crate) async fn issue(
 }
 
 /// The restrictions of the new certificate; `None` for an admin.
-fn role(name: &Label, request: &UserRequest, previous: Option<&User>) -> Result<Option<Role>, ApiError> {
-    match previous {
-        None if request.renew => {
-            return Err(ApiError::not_found(format!(
-                "the user {name} is unknown or revoked; create it with `fabricctl user create {name} --role ROLE`"
-            )));
-        }
-        Some(user) if request.role.is_none() && request.domains.is_empty() => return Ok(user.role.clone()),
-        _ => {}
+fn role(request: &UserRequest, previous: Option<&User>) -> Result<Option<Role>, ApiError> {
+    if let Some(user) = previous.filter(|_| request.role.is_none() && request.domains.is_empty()) {
+        return Ok(user.role.clone());
     }
     let domains = request.domains.iter().map(|it| {
         it.parse::<Label>()
@@ -145,7 +146,7 @@ pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> 
         key: Key::new(REVOKED, name.as_str()),
         body: Some(Body {
             version: 1,
-            bytes: Default::default(),
+            bytes: last_certificate(view_reader, name).unwrap_or_default(),
         }),
     }];
     writes.extend(
@@ -208,6 +209,23 @@ fn records(view_reader: &ViewReader) -> Vec<(Key, User)> {
         all.into_iter()
             .filter_map(|record| Some((record.key.clone(), User::parse(&record.body.as_ref()?.bytes).ok()?)))
             .collect()
+    })
+}
+
+/// The latest certificate of a name, even if it is revoked.
+fn last_certificate(view_reader: &ViewReader, name: &Label) -> Option<Bytes> {
+    let latest = records(view_reader).into_iter().rfind(|(_, it)| it.name == *name);
+    let key = latest.map_or_else(|| Key::new(REVOKED, name.as_str()), |(key, _)| key);
+    view_reader.membership.read(|replica| {
+        Some(
+            replica
+                .intent(&Scope::System, &key)?
+                .visible()
+                .body
+                .as_ref()?
+                .bytes
+                .clone(),
+        )
     })
 }
 

@@ -156,8 +156,9 @@ pub(super) fn renew(lab: &Lab) -> Result<()> {
     root.ok("user create vera --role editor -d blue")?;
     root.exits(0, "user renew vera --force", &["editor of blue"])?;
     root.ok("user revoke vera")?;
-    root.exits(1, "user renew vera --force", &["unknown or revoked"])
-        .map(drop)
+    root.exits(1, "user renew vera --force", &["unknown or revoked"])?;
+    root.exits(1, "user revoke vera", &[])?;
+    root.exits(0, "user create vera --force", &["editor of blue"]).map(drop)
 }
 
 pub(super) fn open_connection(lab: &Lab) -> Result<()> {
