@@ -127,11 +127,13 @@ impl Router<'_> {
         flat
     }
 
-    /// Like `connect`, it chooses the source by a first lookup, and the route by a second one from that source. The
-    /// datapath cannot apply IPsec, so what needs it has no route.
+    /// Like `connect`, it chooses the source by a first lookup. IPv4 takes the route of a second one from that source.
+    /// The datapath cannot apply IPsec, so what needs it has no route.
     fn resolve(&self, to: IpNet, traffic: Traffic) -> Option<map::HostRoute> {
         let source = self.host.route(self.lookup(None, to, traffic)?)?.source;
-        let route = self.host.route(self.lookup(Some(ip(source)), to, traffic)?)?;
+        let route = self
+            .host
+            .route(self.lookup(Some(ip(source)).filter(IpAddr::is_ipv4), to, traffic)?)?;
         let mut ipsec = self.policy.ipsec.iter();
         let ipsec = ipsec.find(|it| self.matches(&it.selector, Some(ip(source)), to, traffic));
         ipsec.is_none_or(|it| it.permits_clear_text).then_some(map::HostRoute {

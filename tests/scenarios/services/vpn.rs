@@ -38,7 +38,7 @@ const CASES: &[(&[&str], Way)] = &[
     (&["route add TO dev VPN"], Way::Vpn),
     (&["rule add priority 5270 to TO table 52"], Way::Vpn),
     (WG_QUICK, Way::Vpn),
-    (&["rule add priority 10 from OWN to TO prohibit"], Way::Nowhere),
+    (&["rule add priority 10 to TO prohibit"], Way::Nowhere),
     (&["rule add priority 10 ipproto udp dport 8000-8999 table 52"], Way::Vpn),
     (&["rule add priority 10 ipproto udp dport 8081 table 52"], Way::Uplink),
     (&["rule add priority 10 fwmark 7 table 52"], Way::Uplink),
@@ -72,8 +72,9 @@ pub(super) fn steps() -> Vec<Step<World>> {
 fn follow(world: &World) -> Result<()> {
     let (site, uplink) = (masqueraded(world, "vpn")?, world.route("fab3")?);
     let tunnel = Tunnel::up(world, uplink[0])?;
+    // IPv6 comes first, so a change that shows for IPv4 is complete.
     let ip = |line: &str| {
-        (0..2).try_for_each(|family| {
+        [1, 0].into_iter().try_for_each(|family| {
             let words = [("TO", REMOTE), ("OWN", uplink), ("HOP", NEXT_HOP)];
             let line = words
                 .iter()
@@ -97,7 +98,16 @@ fn follow(world: &World) -> Result<()> {
         outcome.with_context(|| format!("{lines:?}"))?;
         expect(&site, Way::Uplink, uplink)?;
     }
-    Ok(())
+    // Only IPv4 repeats a successful lookup with the source address that it has chosen.
+    ip("rule add priority 10 from OWN to TO table 52")?;
+    let outcome = eventually("a rule for the source applies to IPv4 alone", || {
+        let traces = REMOTE.map(|to| site.ctl("fab3", &format!("trace one {to} udp/{PORT}")));
+        let exits = traces.map(|trace| trace.is_ok_and(|it| it.contains(&tunnel.device)));
+        ensure!(exits == [true, false], "into the VPN: {exits:?}");
+        Ok(())
+    });
+    undo("rule add priority 10 from OWN to TO table 52")?;
+    outcome
 }
 
 /// Waits until `trace` names the way. New UDP flows must take it from then on.
