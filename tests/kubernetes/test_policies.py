@@ -66,6 +66,11 @@ class Starting(ExitStack):
 
 
 class Policies(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.servers.listen(office, "tcp/80", "udp/80")
+
     def test_new_pod_is_never_reachable(self):
         for app, node in zip("abcd", NODES * 2, strict=True):
             with Starting(node, self.servers, self.clients, app) as starting, repeating(starting.step, pause=0.002):
@@ -171,12 +176,10 @@ class Policies(Case):
         self.servers.expect(probes(self.clients, office.addresses, 80), self.to_webs(office, *self.clients))
 
     def test_policy_isolates_at_a_full_quota(self):
-        self.servers.listen(office, "tcp/80", "udp/80")
         self.fill_quota("rules", "securitypolicies", ("ingress", "egress"))
         self.assert_isolates(self.policy(name="refused", ingress=[{"from": ip_blocks(office)}]))
 
     def test_policy_with_an_oversized_selector_isolates(self):
-        self.servers.listen(office, "tcp/80", "udp/80")
         values = ["web", *(f"other{number}" for number in range(100))]
         spec = {"podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": values}]}}
         self.assert_isolates(self.create(cluster.manifest("NetworkPolicy", self.namespace, "wide", spec=spec)))
@@ -205,6 +208,26 @@ class Policies(Case):
         self.servers.expect(node, clients)
         cluster.patch(egress, spec={"egress": [{"to": [{"podSelector": selecting("agent")}]}]})
         self.servers.expect(clients)
+
+    def test_udp_flow_to_a_host_port_outlives_its_pod(self):
+        ports = [{"containerPort": 80, "hostPort": 8125, "protocol": "UDP"}]
+        self.policy("stats", "stats", ingress=[{"from": [{"podSelector": selecting("client")}]}])
+        flows = {self.enterContext(self.clients[0].socket(family, "udp")): family for family in FAMILIES}
+
+        def send():
+            for flow, family in flows.items():
+                flow.sendto(b"", (NODES[1].addresses[family], 8125))
+
+        with repeating(send, pause=0.05):
+            for name in "stats1", "stats2":
+                item = self.pod(name, NODES[1], cluster.container(ports=ports))
+                (pod,) = self.start(item)
+                for family in FAMILIES:
+                    with pod.bind(pod.addresses[family], 80, "udp") as server:
+                        server.settimeout(lab.DEADLINE)
+                        self.assertEqual(server.recvfrom(1)[1][0], self.clients[0].addresses[family])
+                cluster.delete(item)
+                eventually(lambda item=item: cluster.rendered("endpoints", item), [])
 
     def test_pod_name_is_no_dns_name(self):
         item = self.pod("www.example.org", NODES[0])

@@ -57,6 +57,8 @@ pub enum Cell {
     Status(&'static str),
     /// The host on which the object is attached.
     Host,
+    /// A load balancer's own and intercepted addresses.
+    ServiceAddresses,
     /// A load balancer's ports.
     ServicePorts,
     /// The number of a load balancer's healthy backends.

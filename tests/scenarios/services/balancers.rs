@@ -10,12 +10,12 @@ use fabric_tests::deadline::eventually;
 use fabric_tests::netns::{Netns, inside, output};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
-use fabric_tests::tenant::{lan, object};
+use fabric_tests::tenant::{lan, object, router};
 
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
-use super::web::{PORT, query, udp};
-use super::world::{Dual, HOSTS, REMOTE, World, items};
+use super::web::{PORT, bind, query, udp};
+use super::world::{Dual, HOSTS, REMOTE, World, assign, items};
 
 /// With this many flows, the chance that one of three backends gets none in an address family is below 1e-8.
 const SAMPLES: usize = 100;
@@ -24,7 +24,41 @@ pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("load_balancer_serves_inside_and_outside", serves),
         step("load_balancer_needs_no_router_and_has_a_name", without_router),
+        step("interception_takes_over_a_running_flow", intercepts),
     ]
+}
+
+/// The flows are in the flow cache when the load balancer appears.
+fn intercepts(world: &World) -> Result<()> {
+    let site = Site::start(world, "intercept", "vxlan", &HOSTS)?;
+    let ([ipv4, ipv6], [via4, via6]) = (REMOTE, NICS[2].addresses());
+    let routes = format!("routes: [{{prefix: {ipv4}/32, via: [{via4}]}}, {{prefix: '{ipv6}/128', via: ['{via6}']}}]");
+    let allowed = format!("allowedAddresses: [{}]", items(REMOTE));
+    let balancer = |name, addresses: String| {
+        let backends = format!("backends: {{addresses: [{}]}}", items(NICS[1].addresses()));
+        let spec = format!("network: lan, {addresses}, ports: [{{protocol: udp, port: 7000}}], {backends}");
+        object("LoadBalancer", name, &spec)
+    };
+    let unrelated = balancer("web", format!("addresses: [{}]", items(SERVICE.addresses())));
+    site.tenant
+        .apply(&[router(&routes), NICS[2].endpoint(&allowed), unrelated])?;
+    assign(&site.vms[2].netns.name, "lo", REMOTE)?;
+    let flows = REMOTE.map(|to| udp(&site.vms[0].netns, (to, 7000)));
+    let flows = flows.into_iter().collect::<Result<Vec<_>>>()?;
+    let reach = |index: usize| {
+        let server = bind(&site.vms[index].netns, 7000)?;
+        eventually(format!("the flows reach {}", NICS[index].name), || {
+            for flow in flows.iter().cycle().take(8) {
+                flow.send(b"?")?;
+                server.recv(&mut [0])?;
+            }
+            Ok(())
+        })
+    };
+    reach(2)?;
+    site.tenant
+        .apply(&[balancer("proxy", format!("intercept: [{}]", items(REMOTE)))])?;
+    reach(1)
 }
 
 fn serves(world: &World) -> Result<()> {

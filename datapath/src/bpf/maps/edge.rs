@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use datapath_common::nat::{Chunk, PoolKey};
+use datapath_common::slot;
 
 use super::Maps;
 use crate::bpf::resizable::Usage;
@@ -12,7 +13,8 @@ use crate::diff::shares::{Growth, share};
 use crate::error::Error;
 use crate::lower::edge::{LoweredEdge, Pools};
 use crate::lower::maglev;
-use crate::table::registry::Tables;
+use crate::table::registry::{Operation, Tables};
+use crate::table::tables::address;
 
 impl Maps {
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
@@ -28,6 +30,9 @@ impl Maps {
         let mut present = installed.tables().pools();
         let pools_fit = self.restrict_pools(present.len(), &own, &mut wanted, &mut pools);
         let mut operations = diff(&own, &wanted, [edge.local.ids.domain]);
+        if starts_intercepting(edge, &own) {
+            operations.push(Operation::Bump(slot::domain(edge.local.ids.domain)));
+        }
         let growth = Growth {
             all: installed.tables(),
             before: &own,
@@ -71,4 +76,17 @@ impl Maps {
         wanted.services.retain(|_, it| !refused.contains(&it.pool));
         Err(Error::Full { table: "POOLS" })
     }
+}
+
+/// Unlike a load balancer's own address, an intercepted one may have flows in the cache already.
+fn starts_intercepting(edge: &LoweredEdge, installed: &Tables) -> bool {
+    let intercepted = edge
+        .local
+        .edge
+        .balancers
+        .values()
+        .flat_map(|it| it.spec.intercept.iter());
+    let intercepted = BTreeSet::from_iter(intercepted.copied().map(address));
+    let mut services = edge.tables.services.keys();
+    services.any(|key| intercepted.contains(&key.address) && !installed.services.contains_key(key))
 }

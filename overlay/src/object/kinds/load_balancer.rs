@@ -166,7 +166,7 @@ impl Definition for LoadBalancerSpec {
         Field::new(9, "intercept").since(8),
     ];
     const COLUMNS: &[Column] = &[
-        ("ADDRESSES", Cell::Spec("addresses")),
+        ("ADDRESSES", Cell::ServiceAddresses),
         ("PORTS", Cell::ServicePorts),
         ("HEALTHY", Cell::Healthy),
     ];

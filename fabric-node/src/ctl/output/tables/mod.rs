@@ -279,6 +279,10 @@ fn cell(object: &Object, content: Cell) -> String {
             .ok()
             .as_ref()
             .map(specs::selector),
+        Cell::ServiceAddresses => {
+            let lists = ["addresses", "intercept"].map(|key| value(&object.spec, key));
+            Some(joined(&Vec::from_iter(lists.into_iter().filter(|it| it != NONE))))
+        }
         Cell::ServicePorts => edge::ports(object),
         Cell::Healthy => Some(edge::healthy(&object.status)),
         Cell::Host => object.status.attachment.as_ref().map(|at| match at.state {
