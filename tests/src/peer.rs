@@ -129,6 +129,13 @@ impl Peer {
 impl Drop for Peer {
     fn drop(&mut self) {
         let _ = self.kill();
+        // The namespace of its encrypted tunnels outlives the daemon, and so would wireguard-go.
+        let nodes = std::fs::read_dir(self.folder.path().join("bpf/fabric"));
+        for node in nodes.into_iter().flatten().flatten() {
+            let namespace = Path::new("/run/fabric-encryption").join(node.file_name());
+            let _ = Command::new("umount").arg("--lazy").arg(&namespace).output();
+            let _ = std::fs::remove_file(namespace);
+        }
         let _ = Command::new("umount").arg(self.folder.path().join("bpf")).status();
     }
 }
