@@ -17,7 +17,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("mode_host_reserves_ports_for_each_domain", shares),
         step("mode_host_and_the_kernel_never_take_each_others_ports", |world| {
-            shares_ports_with_the_kernel(&masqueraded(world, "beside")?)
+            shares_ports_with_the_kernel(&masqueraded(world, "beside")?, 2)
         }),
         step("mode_host_accepts_replies_from_every_next_hop", multipath),
         step("mode_host_follows_the_route_to_a_backup_uplink", backup_uplink),
@@ -55,7 +55,10 @@ fn shares(world: &World) -> Result<()> {
 
 /// nftables masquerades a container's connections to ports in the range that Fabric uses. They must not collide with
 /// the guest's connections, whichever are opened first.
-pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>) -> Result<()> {
+///
+/// Each caller needs its own `container`, a host number in 172.17.0.0/24: Linux drops a packet whose conntrack entry was
+/// masqueraded on another interface.
+pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>, container: u8) -> Result<()> {
     let host = site.world.lab.netns("fab3");
     let pod = Netns::make(site.world.lab.netns("pod"))?;
     output(
@@ -64,7 +67,7 @@ pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>) -> Result<()> {
     )?;
     output(&host, "ip address add 172.17.0.1/24 dev cni0")?;
     for command in [
-        "address add 172.17.0.2/24 dev eth0",
+        &format!("address add 172.17.0.{container}/24 dev eth0"),
         "link set eth0 up",
         "route add default via 172.17.0.1",
     ] {
@@ -74,7 +77,7 @@ pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>) -> Result<()> {
     for command in [
         "add table ip pods",
         "add chain ip pods out { type nat hook postrouting priority srcnat ; }",
-        "add rule ip pods out ip saddr 172.17.0.2 meta l4proto { tcp, udp } masquerade to :61000-63000 fully-random",
+        "add rule ip pods out ip saddr 172.17.0.0/24 meta l4proto { tcp, udp } masquerade to :61000-63000 fully-random",
     ] {
         output(&host, &format!("nft {command}"))?;
     }

@@ -92,7 +92,7 @@ fn follow(world: &World) -> Result<()> {
         if *lines == WG_QUICK {
             let path = site.outbound(&site.vms[0], INSIDE);
             outcome = outcome.and_then(|()| path.check_connectivity());
-            outcome = outcome.and_then(|()| shares_ports_with_the_kernel(&site));
+            outcome = outcome.and_then(|()| shares_ports_with_the_kernel(&site, 3));
         }
         lines.iter().rev().try_for_each(|line| undo(line))?;
         outcome.with_context(|| format!("{lines:?}"))?;
