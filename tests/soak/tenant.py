@@ -134,17 +134,20 @@ class SameHostTenant(Tenant):
         super().__init__(name, index, tunnels)
         self.local_backend = self.add_guest("local", self.client.host)
         self.add_guest("local", API_HOST)
+        # With two addresses for one backend, a client may reuse a port that the backend still holds in TIME-WAIT.
+        self.proxy = self.add_guest("proxy", self.client.host)
         self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
 
     def objects(self):
         yield from super().objects()
         backends = dict(selector=selector("local"), sameHost=True)
-        addresses = dict(addresses=self.internal, intercept=self.intercepted, network=NETWORKS[BACK])
-        yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
+        yield "LoadBalancer", "local", dict(addresses=self.internal, ports=served_ports(), backends=backends)
+        proxy = dict(intercept=self.intercepted, network=NETWORKS[BACK], backends=dict(selector=selector("proxy")))
+        yield "LoadBalancer", "proxy", dict(**proxy, ports=served_ports())
 
     def paths(self):
         paths = self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
-        paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
+        paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.proxy)
         return super().paths() + paths
 
 
