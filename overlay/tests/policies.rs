@@ -8,6 +8,7 @@ mod lab;
 use std::net::IpAddr;
 
 use overlay::cluster::Cluster;
+use overlay::forwarding::chain::{Step, StepAction};
 use overlay::forwarding::{Direction, FdbEntry, Forwarding, Peer, Protocol, Rule};
 use overlay::object::SecurityPolicySpec;
 use overlay::object::domain::DefaultPolicy;
@@ -400,6 +401,36 @@ fn unreadable_policy_from_a_later_release_denies_all_traffic() {
     let conditions = &forwarding.conditions[&(overlay::object::Kind::SecurityPolicy, "p".to_owned())];
     let reasons: Vec<&str> = conditions.iter().map(|condition| condition.reason).collect();
     assert_eq!(reasons, ["DeniesAll", "Unreadable"]);
+}
+
+#[test]
+fn unreadable_chain_from_a_later_release_drops_all_traffic() {
+    let input = lab::Input::read(
+        "domain: red
+hosts: {alpha: {ipv4: 192.0.2.1}}
+objects:
+- {stamp: 0, kind: Domain, name: red, spec: {defaultPolicy: allow}}
+- {stamp: 0, kind: Network, domain: red, name: lan, spec: {subnets: [10.0.0.0/24], vni: 1}}
+- {stamp: 0, kind: Endpoint, domain: red, name: e0, spec: {network: lan, mac: '02:00:00:00:00:00', addresses: [10.0.0.2]}}
+- {stamp: 0, kind: Chain, domain: red, name: c, spec: {appliesTo: {}, steps: [{function: builtin/dscp-mark}]}}
+attachments:
+- {endpoint: e0, host: alpha, interface: tap0}
+",
+    );
+    let (mut intents, facts) = (input.intents(), input.facts());
+    intents.last_mut().unwrap().body.as_mut().unwrap().version = 99;
+    let cluster = Cluster::of(input.names(), &facts, &intents, &|_| Some(1));
+    let view = View::of(&input.domain, &intents, &facts, &cluster, &|_| Some(1)).unwrap();
+    let forwarding = overlay::compile(&view, lab::node("alpha"));
+    for chains in &forwarding.ports.values().next().unwrap().options.chains.selected_by {
+        let steps = Vec::from_iter(chains.iter().flat_map(|name| &forwarding.chains[name]));
+        let drops_all = |step: &Step| {
+            !step.fails_open && matches!(&step.action, StepAction::Appliance { instances, .. } if instances.is_empty())
+        };
+        assert!(matches!(steps[..], [step] if drops_all(step)), "{steps:?}");
+    }
+    let conditions = &forwarding.conditions[&(overlay::object::Kind::Chain, "c".to_owned())];
+    assert_eq!(conditions[0].reason, "Unreadable");
 }
 
 /// The view of `deploy/examples/routed.yaml` after admission, with every endpoint attached on alpha.

@@ -1,5 +1,6 @@
 //! Cascading deletion and pruning.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use membership::id::Label;
@@ -23,6 +24,52 @@ pub enum DeleteError {
         /// The objects that depend on it, in deletion order.
         dependants: Vec<(Kind, Label)>,
     },
+}
+
+/// Orders deletions so that no reference dangles, and no workload outlives a chain or policy that selects it.
+///
+/// A chain refers to its appliance ports and mirror targets, so it must go before them. It goes after all other
+/// endpoints and networks.
+#[derive(Debug)]
+pub struct DeletionOrder(BTreeSet<(Kind, Label)>);
+
+impl DeletionOrder {
+    /// The order for these objects of one domain.
+    pub fn of<'a>(objects: impl Iterator<Item = (&'a Label, &'a Spec)>) -> Self {
+        let mut objects = Vec::from_iter(objects);
+        // References lead to earlier kinds, so one pass from the last kind finds all.
+        objects.sort_by_key(|(_, spec)| Reverse(spec.kind()));
+        let mut postponed = BTreeSet::new();
+        for (name, spec) in objects {
+            let object = (spec.kind(), name.clone());
+            if spec.kind() == Kind::Chain || postponed.contains(&object) {
+                let needed = spec
+                    .references()
+                    .into_iter()
+                    .filter(|(kind, _)| *kind != Kind::Function);
+                postponed.extend(needed.map(|(kind, name)| (kind, name.clone())).chain([object]));
+            }
+        }
+        Self(postponed)
+    }
+
+    /// The sort key of an object.
+    #[must_use]
+    pub fn rank(&self, kind: Kind, name: &Label) -> (u8, u8) {
+        let order = kind.info().deletion_order;
+        match self.0.contains(&(kind, name.clone())) {
+            true => (Kind::Network.info().deletion_order, order),
+            false => (order, 0),
+        }
+    }
+
+    /// The sort key of an object if each deletion cascades. A chain then goes with the network of its targets, after that
+    /// network's other endpoints.
+    #[must_use]
+    pub fn cascading_rank(&self, kind: Kind, name: &Label) -> (u8, u8) {
+        let (first, second) = self.rank(kind, name);
+        (first, second.wrapping_neg())
+    }
 }
 
 /// Lists the objects to delete, ordered so that no reference ever dangles. Dependants are included with `cascade`, and
@@ -74,9 +121,18 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
         }
     }
     gone.remove(&(kind, name));
-    let mut order: Vec<_> = gone.into_iter().map(|(kind, name)| (kind, name.clone())).collect();
-    order.sort_by_key(|(kind, _)| kind.info().deletion_order);
-    order
+    in_deletion_order(contents, gone)
+}
+
+fn in_deletion_order(contents: &Contents, objects: BTreeSet<(Kind, &Label)>) -> Vec<(Kind, Label)> {
+    let specs = objects
+        .iter()
+        .filter_map(|(kind, name)| Some((*name, contents.get(*kind, name)?)));
+    let specs = Vec::from_iter(specs);
+    let order = DeletionOrder::of(specs.iter().map(|(name, spec)| (*name, spec)));
+    let mut objects = Vec::from_iter(objects.into_iter().map(|(kind, name)| (kind, name.clone())));
+    objects.sort_by_cached_key(|(kind, name)| order.rank(*kind, name));
+    objects
 }
 
 /// The gateways that a load balancer has addresses from.
@@ -139,7 +195,5 @@ pub fn prune_owned(
             });
         }
     }
-    let mut order: Vec<_> = gone.into_iter().map(|(kind, name)| (kind, name.clone())).collect();
-    order.sort_by_key(|(kind, _)| kind.info().deletion_order);
-    Ok(order)
+    Ok(in_deletion_order(contents, gone))
 }

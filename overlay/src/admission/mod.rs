@@ -41,7 +41,7 @@ use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
 
 pub use chains::ChainFault;
-pub use delete::{DeleteError, delete, prune, prune_owned};
+pub use delete::{DeleteError, DeletionOrder, delete, prune, prune_owned};
 pub use edge_fault::EdgeFault;
 pub use refusal::{Refusal, Rule};
 

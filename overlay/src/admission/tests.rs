@@ -312,6 +312,31 @@ fn reapplying_the_loser_of_a_vni_conflict_allocates_a_new_vni() {
 }
 
 #[test]
+fn a_chain_is_deleted_after_the_endpoints_that_it_guards() {
+    let mut catalogue = red();
+    let more = "
+{kind: Network, domain: red, name: dmz, spec: {subnets: [10.0.1.0/24]}}
+---
+{kind: Endpoint, domain: red, name: a-in, spec: {network: dmz}}
+---
+{kind: Endpoint, domain: red, name: a-out, spec: {network: dmz}}
+---
+{kind: Chain, domain: red, name: guard, spec: {appliesTo: {}, steps: [{appliance: {instances: [{in: a-in, out: a-out}]}}]}}
+";
+    assert!(apply(&mut catalogue, 2, more).values().all(Result::is_ok));
+    let red = "red".parse().unwrap();
+    let deleted = delete(&catalogue, &red, Kind::Domain, &red, true).unwrap();
+    let names = Vec::from_iter(deleted.iter().map(|(_, name)| name.as_str()));
+    assert_eq!(names, ["web", "lan", "guard", "a-in", "a-out", "dmz", "red"]);
+
+    let mut listed = [objects(RED), objects(more)].concat();
+    let order = DeletionOrder::of(listed.iter().map(|object| (&object.name, &object.spec)));
+    listed.sort_by_key(|object| order.cascading_rank(object.kind(), &object.name));
+    let names = Vec::from_iter(listed.iter().map(|object| object.name.as_str()));
+    assert_eq!(names, ["web", "lan", "dmz", "a-in", "a-out", "guard", "red"]);
+}
+
+#[test]
 fn deleting_a_referenced_object_requires_cascade() {
     let catalogue = red();
     let [red, lan, web]: [membership::id::Label; 3] = ["red", "lan", "web"].map(|name| name.parse().unwrap());

@@ -102,7 +102,8 @@ pub struct Info {
     pub description: &'static str,
     /// The cluster version that introduced the kind.
     pub since: u16,
-    /// A cascade deletes lower numbers first, so this must be lower than that of any kind it refers to.
+    /// A cascade deletes lower numbers first, so this must be lower than that of any kind it refers to. Chains are an
+    /// exception: see `admission::DeletionOrder`.
     pub deletion_order: u8,
     /// The fields of its spec.
     pub fields: &'static [Field],

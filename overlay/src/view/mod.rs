@@ -295,6 +295,7 @@ impl View {
             Some(Spec::LoadBalancer(spec)) => drop(self.edge.balancers.insert((stamp, name), spec.into())),
             Some(Spec::Function(spec)) => drop(self.functions.insert(name, spec)),
             Some(Spec::Chain(spec)) => drop(self.chains.insert(name, spec)),
+            None if kind == Kind::Chain && shown.body.is_some() => drop(self.chains.insert(name, blocking_chain())),
             Some(Spec::Domain(_) | Spec::SecurityPolicy(_)) | None => {}
         }
     }
@@ -489,6 +490,12 @@ impl EndpointView {
 fn rank(version: &Intent) -> impl Ord {
     let body = version.body.as_ref().map(|body| (body.version, body.bytes.clone()));
     (version.stamp, version.dot, body)
+}
+
+/// Stands in for a chain that cannot be decoded. Any endpoint may depend on it, so it drops the traffic of all.
+fn blocking_chain() -> ChainSpec {
+    let spec = serde_json::json!({"protected": true, "appliesTo": {}, "steps": [{"appliance": {"instances": []}}]});
+    serde_json::from_value(spec).expect("a valid chain")
 }
 
 fn is_protected_chain(version: &Intent) -> bool {

@@ -1,9 +1,11 @@
 //! The `delete` command. Each object needs its own request, so several objects are first checked in a dry run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use overlay::admission::DeletionOrder;
 use overlay::manifest;
+use overlay::object::Object;
 
 use super::{Session, check_replicas, dry_run, object_path, replicas_parameter};
 use crate::api::types::Deleted;
@@ -147,7 +149,7 @@ fn objects(args: &DeleteManyArgs) -> Result<Vec<Target>, Problem> {
         };
         Some((object, args.only_if.clone()))
     });
-    let mut objects = Vec::from_iter(named);
+    let (mut objects, mut specs) = (Vec::from_iter(named), BTreeMap::<_, Vec<_>>::new());
     for file in files::read(&args.files, args.recursive)? {
         let documents = manifest::parse(&file.source, &file.text)
             .map_err(|errors| ApiError::new(Code::InvalidManifest, errors[0].to_string()))?;
@@ -158,12 +160,20 @@ fn objects(args: &DeleteManyArgs) -> Result<Vec<Target>, Problem> {
             })?;
             let object = NamedArgs {
                 kind: document.object.kind(),
-                name: document.object.name,
-                domain: Some(document.object.domain),
+                name: document.object.name.clone(),
+                domain: Some(document.object.domain.clone()),
             };
+            specs.entry(object.domain.clone()).or_default().push(document.object);
             objects.push((object, version.map(|it| Precondition::Version(vec![it]))));
         }
     }
-    objects.sort_by_key(|(it, _)| it.kind.info().deletion_order);
+    let order_of = |objects: &[Object]| DeletionOrder::of(objects.iter().map(|object| (&object.name, &object.spec)));
+    let orders = BTreeMap::from_iter(specs.iter().map(|(domain, objects)| (domain, order_of(objects))));
+    objects.sort_by_cached_key(|(object, _)| {
+        orders.get(&object.domain).map(|order| match args.cascade {
+            true => order.cascading_rank(object.kind, &object.name),
+            false => order.rank(object.kind, &object.name),
+        })
+    });
     Ok(objects)
 }
