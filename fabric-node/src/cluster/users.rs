@@ -1,17 +1,19 @@
 //! Issues, lists and revokes the certificates of API users.
 //!
 //! Each certificate has a `User` record. Revoking deletes those of a name and leaves a `Revoked` record, after which
-//! only recorded certificates of that name are accepted. That covers certificates from earlier releases too, and needs
-//! no clock. A user's latest record outlasts its certificate, and moves into the `Revoked` record, so that the next
+//! only certificates of that name with a later record are accepted. That covers certificates from earlier releases, and
+//! those whose record had not reached the revoking node. A user's latest record outlasts its certificate, and moves into the `Revoked` record, so that the next
 //! certificate finds the role.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
 use membership::pki::{PkiError, Role, User, to_pem};
 use membership::record::{BATCH_RECORDS_MAX, Body, Key};
+use membership::replica::Replica;
 use membership::service::{IntentWrite, UserError};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
@@ -185,13 +187,18 @@ pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> 
 
 pub(crate) fn is_revoked(view_reader: &ViewReader, name: &Label, certificate: &[u8]) -> bool {
     view_reader.membership.read(|replica| {
-        let exists = |key| {
-            replica
-                .intent(&Scope::System, &key)
-                .is_some_and(|it| it.visible().body.is_some())
-        };
-        exists(Key::new(REVOKED, name.as_str())) && !exists(key(certificate))
+        revoked_at(replica, name).is_some_and(|revoked| written_at(replica, &key(certificate)) <= Some(revoked))
     })
+}
+
+fn revoked_at(replica: &Replica, name: &Label) -> Option<Stamp> {
+    written_at(replica, &Key::new(REVOKED, name.as_str()))
+}
+
+/// The timestamp of a record, unless it is deleted.
+fn written_at(replica: &Replica, key: &Key) -> Option<Stamp> {
+    let record = replica.intent(&Scope::System, key)?.visible();
+    record.body.is_some().then_some(record.stamp)
 }
 
 fn key(certificate: &[u8]) -> Key {
@@ -201,14 +208,16 @@ fn key(certificate: &[u8]) -> Key {
     )
 }
 
-/// The recorded certificates, in the order in which they were issued.
+/// The recorded certificates that are not revoked, in the order in which they were issued.
 fn records(view_reader: &ViewReader) -> Vec<(Key, User)> {
     view_reader.membership.read(|replica| {
         let mut all = Vec::from_iter(replica.intents_of(&Scope::System, USER).map(|(_, it)| it.visible()));
         all.sort_by_key(|record| record.stamp);
-        all.into_iter()
-            .filter_map(|record| Some((record.key.clone(), User::parse(&record.body.as_ref()?.bytes).ok()?)))
-            .collect()
+        let unrevoked = all.into_iter().filter_map(|record| {
+            let user = User::parse(&record.body.as_ref()?.bytes).ok()?;
+            (revoked_at(replica, &user.name) < Some(record.stamp)).then(|| (record.key.clone(), user))
+        });
+        unrevoked.collect()
     })
 }
 

@@ -25,6 +25,8 @@ pub(crate) fn main() -> ExitCode {
             roles::indirect,
         ),
         step("a_revoked_certificate_stays_revoked_on_every_node", roles::revoke),
+        step("a_revocation_covers_a_concurrent_renewal", roles::revoke_in_partition),
+        step("a_revocation_ends_a_running_capture", roles::revoke_during_capture),
         step("a_renewed_certificate_keeps_its_role", roles::renew),
         step("an_open_connection_ends_with_its_certificate", roles::open_connection),
         step("a_tenant_does_not_see_the_history_of_a_reused_name", roles::reused_name),

@@ -1,10 +1,13 @@
 //! The limits of the editor role, and the lifetime of certificates.
 
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::Lab;
+use fabric_tests::netns::Netns;
+use fabric_tests::sandbox::{contains, lacks};
 
 use super::shell::{DENIED, Shell};
 use super::{document, manifest};
@@ -175,6 +178,44 @@ pub(super) fn open_connection(lab: &Lab) -> Result<()> {
     watch.wait()?;
     ensure!(ended?.code() == Some(DENIED));
     Ok(())
+}
+
+/// fab2 revokes the user while it is cut off from the anchor, which has just renewed the certificate.
+pub(super) fn revoke_in_partition(lab: &Lab) -> Result<()> {
+    let admin = Shell::root(lab)?;
+    admin.ok("user create paula --role viewer -d red --out first.pem")?;
+    eventually("fab2 lists the user", || {
+        contains(&lab.json("fab2", &["user", "list"])?.to_string(), &["paula"])
+    })?;
+    lab.sh(&["cut", "fab1"])?;
+    let outcome = admin
+        .ok("user renew paula --out user.pem")
+        .and_then(|_| lab.try_ctl("fab2", &["user", "revoke", "paula"]));
+    lab.sh(&["heal"])?;
+    outcome?;
+    let renewed = admin.via("192.0.2.1");
+    eventually("the renewed certificate is revoked too", || {
+        renewed.exits(DENIED, "get domains", &["revoked"])
+    })?;
+    lacks(&Shell::root(lab)?.ok("user list")?, &["paula"])
+}
+
+pub(super) fn revoke_during_capture(lab: &Lab) -> Result<()> {
+    let (root, editor) = (Shell::root(lab)?, Shell::user(lab, "carl --role editor -d tapped")?);
+    let workload = Netns::make(lab.netns("tapped"))?;
+    root.apply(&manifest("tapped", 1, "web"))?;
+    root.ok(&format!("endpoint attach tapped/e0 --netns {}", workload.name))?;
+    lab.converged(&["fab1", "fab2"])?;
+    let mut capture = editor.fabricctl("capture tapped/e0 -w out.pcapng --duration 300s")?;
+    let mut capture = capture.stderr(Stdio::piped()).spawn()?;
+    let (mut messages, mut started) = (BufReader::new(capture.stderr.take().context("no pipe")?), String::new());
+    messages.read_line(&mut started)?;
+    let ended = contains(&started, &["capturing"])
+        .and_then(|()| root.ok("user revoke carl"))
+        .and_then(|_| eventually("the capture ends", || capture.try_wait()?.context("it runs")));
+    capture.kill()?;
+    ensure!(!capture.wait()?.success(), "the incomplete capture counts as a success");
+    ended.and(root.ok("endpoint detach tapped/e0")).map(drop)
 }
 
 pub(super) fn reused_name(lab: &Lab) -> Result<()> {

@@ -1,14 +1,16 @@
 //! The routes for traces, flows, captures and the path matrix.
 
 use std::convert::Infallible;
+use std::future::ready;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, State};
-use axum::http::{Uri, header};
+use axum::http::{Extensions, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 
+use super::access::{Certificate, check_certificate};
 use super::{Daemon, JsonResult, PathParams, RequestBody, label, query};
 use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
@@ -44,9 +46,12 @@ pub(super) async fn capture(
     State(daemon): Daemon,
     ConnectInfo(author): ConnectInfo<Author>,
     PathParams(domain): PathParams<String>,
+    extensions: Extensions,
     body: RequestBody,
 ) -> Result<Response, ApiError> {
     let blocks = daemon.capture(&author, &label(&domain)?, body.json()?).await?;
+    let certificate: Certificate = extensions.get().cloned().unwrap_or_default();
+    let blocks = blocks.take_while(move |_| ready(check_certificate(&*daemon, &author, &certificate).is_ok()));
     Ok((
         [(header::CONTENT_TYPE, "application/octet-stream")],
         Body::from_stream(blocks.map(Ok::<_, Infallible>)),

@@ -26,6 +26,8 @@ struct Sink<'a> {
     pending: Vec<u8>,
     packets: u64,
     missed: u64,
+    /// The last block of a capture has arrived.
+    has_statistics: bool,
     problem: Option<String>,
 }
 
@@ -73,15 +75,20 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             pending: Vec::new(),
             packets: 0,
             missed: 0,
+            has_statistics: false,
             problem: None,
         };
         let ended = tokio::select! {
-            ended = self.client.stream(Method::POST, &path, request.to_string().into(), pause, &mut sink) => ended,
-            _ = tokio::signal::ctrl_c() => Ok(()),
+            ended = self.client.stream(Method::POST, &path, request.to_string().into(), pause, &mut sink) => Some(ended),
+            _ = tokio::signal::ctrl_c() => None,
         };
         match ended {
-            Err(Problem::Written(error)) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            ended => ended?,
+            Some(Err(Problem::Written(error))) if error.kind() == io::ErrorKind::BrokenPipe => {}
+            Some(Err(error)) => return Err(error),
+            Some(Ok(())) if !sink.has_statistics => {
+                sink.problem = Some("the node has ended it; is your certificate revoked or expired?".into());
+            }
+            Some(Ok(())) | None => {}
         }
         writeln!(sink.err, "{} packets captured, {} missed", sink.packets, sink.missed)?;
         sink.problem.map_or(Ok(()), |it| {
@@ -127,6 +134,7 @@ impl Write for Sink<'_> {
         while let Some(Ok((after, block))) = self.parser.as_mut().map(|it| it.next_block(rest)) {
             rest = after;
             self.packets += u64::from(matches!(block, Block::EnhancedPacket(_)));
+            self.has_statistics |= matches!(block, Block::InterfaceStatistics(_));
             for option in block.into_interface_statistics().into_iter().flat_map(|it| it.options) {
                 match option {
                     Statistic::IsbOsDrop(count) => self.missed = count,
