@@ -14,7 +14,7 @@ use fabric_tests::tenant::{lan, object, router};
 
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
-use super::web::{PORT, bind, query, udp};
+use super::web::{PORT, bind, curl, query, udp};
 use super::world::{Dual, HOSTS, REMOTE, World, assign, items};
 
 /// With this many flows, the chance that one of three backends gets none in an address family is below 1e-8.
@@ -25,7 +25,37 @@ pub(super) fn steps() -> Vec<Step<World>> {
         step("load_balancer_serves_inside_and_outside", serves),
         step("load_balancer_needs_no_router_and_has_a_name", without_router),
         step("interception_takes_over_a_running_flow", intercepts),
+        step(
+            "a_port_is_not_reused_for_one_backend_through_another_address",
+            time_wait,
+        ),
     ]
+}
+
+/// The backend closes first and so holds each connection in TIME-WAIT. It cannot compare the sequence numbers and
+/// timestamps of sockets with different destinations, and would refuse about every other SYN.
+fn time_wait(world: &World) -> Result<()> {
+    let site = Site::start(world, "two-ways", "vxlan", &["fab1", "fab2", "fab3"])?;
+    let (backend, client) = (&site.vms[0], &site.vms[2]);
+    let backends = format!("addresses: [{}]", items(backend.nic.addresses()));
+    site.tenant
+        .apply(&[site.gateway("mode: nat"), site.balancer(&backends, "")])?;
+    site.path(&client.netns, client.nic.addresses(), backend, site.public())
+        .connects()?;
+    let (before, ways) = (
+        output(&client.netns.name, "nstat -asz TcpExtTCPSynRetrans")?,
+        [SERVICE.addresses(), site.public(), backend.nic.addresses()],
+    );
+    for port in 20_000..20_012 {
+        for address in ways.iter().cycle().skip(port % 3).take(3).flatten() {
+            // The client waits for the backend's FIN.
+            let options = format!("/ --local-port {port} -H Connection:close --ignore-content-length");
+            curl(&client.netns, (*address, PORT), &options)?;
+        }
+    }
+    let after = output(&client.netns.name, "nstat -asz TcpExtTCPSynRetrans")?;
+    ensure!(before == after, "{before}{after}");
+    Ok(())
 }
 
 /// The flows are in the flow cache when the load balancer appears.

@@ -7,7 +7,7 @@ use datapath_common::nat::{
 };
 
 use super::entries::{self, Found};
-use super::{balance, inbound, ports, stale};
+use super::{balance, inbound, ports, reuse, stale};
 use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::nat::reverse_into;
@@ -146,7 +146,7 @@ pub fn may_open(walk: &Walk) -> bool {
     !walk.ip.is(IP_LATER) && matches!(icmp::kind(&walk.ip), Kind::Other | Kind::EchoRequest)
 }
 
-/// Whether replies to a packet without state would match another connection's entry.
+/// Whether replies to a packet without state would match another connection's entry, or its server may still know the tuple.
 #[inline(never)]
 pub fn clashes(walk: &mut Walk) -> bool {
     reverse_into(&mut walk.nat.key, &walk.nat.leaves);
@@ -162,6 +162,7 @@ pub fn clashes(walk: &mut Walk) -> bool {
             false
         }
         Found::Open => true,
+        found if reuse::lingers_at_backend(walk, found) => true,
         Found::Stale | Found::Closed => {
             entries::remove(&walk.nat.key);
             false

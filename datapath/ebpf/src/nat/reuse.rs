@@ -8,7 +8,9 @@ use core::hint::black_box;
 use datapath_common::connection::{State, elapsed};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::TRANSIT_IN;
-use datapath_common::nat::{HOST_DOMAIN, TIME_WAIT_LENGTH, TRANSLATION_GRACE, TRANSLATION_SNAT, TimeWaitKey};
+use datapath_common::nat::{
+    HOST_DOMAIN, TIME_WAIT_LENGTH, TRANSLATION_GRACE, TRANSLATION_SERVICE, TRANSLATION_SNAT, TimeWaitKey,
+};
 use datapath_common::{ConnectionKey, FLOW_TUNNEL};
 
 use super::entries::{self, Found};
@@ -27,6 +29,8 @@ pub const FRESH_ATTEMPTS: u32 = 8;
 /// Milliseconds after the client's FIN in which the last segments may be under way.
 const LAST_SEGMENTS: u32 = 500;
 const CLOCK_SKEW: u32 = 20;
+/// Seconds after its start for which a load-balanced connection that has expired here may be in TIME-WAIT at its backend.
+const BACKEND_TIME_WAIT: u32 = 120;
 const DNS_PORT: u32 = 53;
 /// Idle seconds after which a UDP exchange counts as finished (RFC 4787 REQ-5a).
 const FINISHED_IDLE: u32 = 10;
@@ -48,9 +52,17 @@ pub fn is_free(walk: &mut Walk) -> bool {
     let found = entries::find(walk);
     // The same socket's previous connection has left the entry.
     let own = found == Found::Stale && equal(&walk.nat.entry.opposite, &walk.nat.subject);
-    // An untranslated connection may have the tuple.
-    if !snat && !own && (!tcp || walk.is_syn()) && entries::state(&walk.nat.leaves, walk.now) == Found::Open {
+    let prefers_unused = !snat && tcp && walk.nat.search.attempts < FRESH_ATTEMPTS;
+    if prefers_unused && lingers_at_backend(walk, found) {
         return false;
+    }
+    // An untranslated connection may have the tuple.
+    if !snat && !own && (!tcp || walk.is_syn()) {
+        match entries::state(&walk.nat.leaves, walk.now) {
+            Found::Open => return false,
+            Found::Closed if prefers_unused && found == Found::Missing => return false,
+            _ => {}
+        }
     }
     let free = match found {
         Found::Missing => return true,
@@ -66,6 +78,15 @@ pub fn is_free(walk: &mut Walk) -> bool {
         }
     }
     free
+}
+
+/// Whether the entry that was found is of a finished connection which reached the same backend through another address.
+#[inline(never)]
+pub fn lingers_at_backend(walk: &Walk, found: Found) -> bool {
+    let entry = &walk.nat.entry;
+    let is_recent =
+        found == Found::Closed || found == Found::Stale && elapsed(entry.created, walk.now) < BACKEND_TIME_WAIT;
+    is_recent && walk.is_syn() && entry.flags & TRANSLATION_SERVICE != 0 && !equal(&entry.opposite, &walk.nat.subject)
 }
 
 /// Whether the server has forgotten the port, or, if ports are scarce, will at least accept this SYN.
