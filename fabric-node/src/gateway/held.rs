@@ -1,11 +1,13 @@
 //! Buffers a connection's first packet while its endpoint gets more SNAT ports, so that the client need not retransmit.
 
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{PortId, Punted, Reason, ServiceSender};
 use etherparse::checksum::Sum16BitWords;
-use etherparse::{Ethernet2Header, IpNumber, IpSlice};
+use etherparse::{Ethernet2Header, IpNumber, IpSlice, TcpSlice};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -14,11 +16,22 @@ use crate::shares::{Share, Shares};
 /// Maximum number of buffered packets per endpoint.
 const PER_ENDPOINT: usize = 8192;
 const TOTAL: usize = 4 * PER_ENDPOINT;
-/// How long a packet is buffered if the allocator does not know its endpoint yet. After that, TCP retransmits anyway.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// TCP's initial retransmission timeout (RFC 6298). It also limits the wait for an endpoint that the allocator does not know.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A packet with its domain's permit.
-type Buffered = (Punted, Share<u32>);
+struct Buffered {
+    packet: Punted,
+    arrived: Instant,
+    _share: Share<u32>,
+}
+
+/// The part of a SYN that its retransmissions repeat.
+#[derive(PartialEq, Eq, Hash)]
+struct Syn {
+    destination: IpAddr,
+    ports: [u16; 2],
+    sequence: u32,
+}
 
 /// The sending half of the buffer, which accepts punted packets.
 pub(crate) struct Hold {
@@ -32,7 +45,7 @@ pub(crate) struct Hold {
 pub(crate) struct Held {
     queue: mpsc::Receiver<Buffered>,
     sender: Arc<ServiceSender>,
-    waiting: std::collections::BTreeMap<u32, (Instant, Vec<Buffered>)>,
+    waiting: BTreeMap<u32, Vec<Buffered>>,
 }
 
 pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
@@ -54,7 +67,11 @@ pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
 impl Hold {
     pub(crate) fn push(&self, packet: Punted) {
         match (self.shares.try_acquire(&packet.domain), self.queue.try_reserve()) {
-            (Some(share), Ok(slot)) => slot.send((packet, share)),
+            (Some(share), Ok(slot)) => slot.send(Buffered {
+                packet,
+                arrived: Instant::now(),
+                _share: share,
+            }),
             _ => count_drop(&self.sender, &packet),
         }
     }
@@ -69,14 +86,11 @@ impl Held {
         }
     }
 
-    fn keep(&mut self, (packet, share): Buffered) {
-        let (_, packets) = self
-            .waiting
-            .entry(packet.endpoint)
-            .or_insert_with(|| (Instant::now(), Vec::new()));
+    fn keep(&mut self, buffered: Buffered) {
+        let packets = self.waiting.entry(buffered.packet.endpoint).or_default();
         match packets.len() {
-            PER_ENDPOINT => count_drop(&self.sender, &packet),
-            _ => packets.push((packet, share)),
+            PER_ENDPOINT => count_drop(&self.sender, &buffered.packet),
+            _ => packets.push(buffered),
         }
     }
 
@@ -89,26 +103,56 @@ impl Held {
     /// The number of packets buffered for an endpoint.
     pub(super) fn count(&mut self, endpoint: u32) -> usize {
         self.collect();
-        self.waiting.get(&endpoint).map_or(0, |(_, packets)| packets.len())
+        self.waiting.get(&endpoint).map_or(0, Vec::len)
     }
 
-    /// Reinjects the buffered packets of the endpoints that are not waiting for ports. If `port_of` finds no interface for an endpoint, its packets
-    /// stay buffered for up to `PATIENCE` and are then dropped.
+    /// Reinjects the buffered packets of the endpoints that are not waiting for ports. If `port_of` finds no interface for an
+    /// endpoint, its packets stay buffered for up to [`RETRANSMISSION_TIMEOUT`] and are then dropped.
     pub(super) fn replay(&mut self, is_waiting: impl Fn(u32) -> bool, port_of: impl Fn(u32) -> Option<PortId>) {
         self.collect();
-        self.waiting.retain(|endpoint, (since, packets)| {
-            match port_of(*endpoint) {
-                _ if is_waiting(*endpoint) => return true,
-                Some(port) => packets.iter_mut().for_each(|(packet, _)| {
-                    complete_checksum(&mut packet.frame);
-                    self.sender.replay(port, &packet.frame);
-                }),
-                None if since.elapsed() < PATIENCE => return true,
-                None => packets.iter().for_each(|(packet, _)| count_drop(&self.sender, packet)),
+        self.waiting.retain(|endpoint, packets| {
+            let port = port_of(*endpoint);
+            if is_waiting(*endpoint) || port.is_none() && packets[0].arrived.elapsed() < RETRANSMISSION_TIMEOUT {
+                return true;
+            }
+            let superseded = superseded(
+                packets
+                    .iter()
+                    .map(|held| (&held.packet.frame[..], held.arrived.elapsed())),
+            );
+            for (Buffered { packet, .. }, is_superseded) in packets.iter_mut().zip(superseded) {
+                match port.filter(|_| !is_superseded) {
+                    Some(port) => {
+                        complete_checksum(&mut packet.frame);
+                        self.sender.replay(port, &packet.frame);
+                    }
+                    None => count_drop(&self.sender, packet),
+                }
             }
             false
         });
     }
+}
+
+/// For each frame with its age, oldest first, whether it is a SYN that its client has retransmitted. A late copy would leave
+/// the server with a half-open connection. The retransmission is buffered too, or has found a free port.
+fn superseded<'a>(frames: impl DoubleEndedIterator<Item = (&'a [u8], Duration)>) -> Vec<bool> {
+    let mut later = HashSet::new();
+    let is_superseded =
+        |(frame, age)| syn(frame).is_some_and(|syn| !later.insert(syn) || age >= RETRANSMISSION_TIMEOUT);
+    let mut superseded = Vec::from_iter(frames.rev().map(is_superseded));
+    superseded.reverse();
+    superseded
+}
+
+fn syn(frame: &[u8]) -> Option<Syn> {
+    let ip = IpSlice::from_slice(frame.get(Ethernet2Header::LEN..)?).ok()?;
+    let tcp = TcpSlice::from_slice(ip.payload().payload).ok()?;
+    (ip.payload_ip_number() == IpNumber::TCP && tcp.syn()).then(|| Syn {
+        destination: ip.destination_addr(),
+        ports: [tcp.source_port(), tcp.destination_port()],
+        sequence: tcp.sequence_number(),
+    })
 }
 
 fn count_drop(sender: &ServiceSender, packet: &Punted) {
@@ -147,6 +191,31 @@ mod tests {
     use etherparse::PacketBuilder;
 
     use super::*;
+
+    #[test]
+    fn only_the_current_copy_of_a_syn_is_replayed() {
+        let ip = || PacketBuilder::ethernet2([2; 6], [4; 6]).ipv4([10, 0, 0, 1], [192, 0, 2, 1], 64);
+        let [first, second, third] = [1, 2, 3].map(|port| {
+            let mut frame = Vec::new();
+            ip().tcp(port, 80, 7, 512).syn().write(&mut frame, &[]).unwrap();
+            frame
+        });
+        let mut datagram = Vec::new();
+        ip().udp(1, 53).write(&mut datagram, &[0xff; 20]).unwrap();
+        let held = [
+            (&datagram, 1500, false),
+            (&first, 1200, true),
+            // A busy daemon has read this one late.
+            (&second, 900, true),
+            (&third, 900, false),
+            (&second, 100, false),
+            (&datagram, 0, false),
+        ];
+        let frames = held
+            .iter()
+            .map(|(frame, age, _)| (&frame[..], Duration::from_millis(*age)));
+        assert_eq!(superseded(frames), held.map(|(.., expected)| expected));
+    }
 
     #[test]
     fn offloaded_checksums_are_completed() {
