@@ -170,6 +170,16 @@ impl Connection {
     }
 }
 
+/// Resets an unfinished connection, as when its task is aborted or the daemon stops. The workload would otherwise retransmit.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.socket().is_active() {
+            self.socket().abort();
+            self.poll(None);
+        }
+    }
+}
+
 struct Link {
     sender: Arc<ServiceSender>,
     port: PortId,

@@ -124,8 +124,6 @@ impl Target {
                 Err(_) => None,
             };
         }
-        connection.socket().abort();
-        connection.poll(None);
         verdict
     }
 
