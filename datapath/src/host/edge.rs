@@ -14,11 +14,13 @@ use tracing::warn;
 
 use super::datapath::Datapath;
 use crate::bpf::attach::Hook;
+use crate::bpf::resizable::Usage;
 use crate::diff::edge::diff;
 use crate::error::Error;
 use crate::lower::edge::{LocalEdge, LoweredEdge};
 use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
+use crate::monitor::nat_gc::inbound::{self, InboundConnection};
 use crate::monitor::nat_gc::{NatTables, SharedEdges};
 use crate::sys::host_routes::first_free_port;
 use crate::sys::links::fnv1a;
@@ -91,6 +93,21 @@ impl Datapath {
             self.edges.shared.clone(),
             self.service_sender()?,
         )
+    }
+
+    /// On a gateway node, records that connections which another host has listed with [`NatTables::inbound_connections`] are
+    /// open or closed. Returns false if the domain is not programmed here.
+    pub fn record_inbound(
+        &self,
+        domain: &DomainName,
+        connections: &[InboundConnection],
+        are_closed: bool,
+    ) -> Result<bool, Error> {
+        let Some((domain, _)) = self.domain_ids(domain) else {
+            return Ok(false);
+        };
+        self.state.maps.resizable.allocate(Usage::Nat)?;
+        inbound::record(&self.state.maps.station_choices, domain, connections, are_closed).map(|()| true)
     }
 
     /// Programs a domain's gateways and load balancers. Returns the number of map operations.

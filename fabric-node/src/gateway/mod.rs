@@ -4,6 +4,7 @@ mod allocator;
 mod blocks;
 pub(crate) mod failover;
 pub(crate) mod held;
+mod inbound;
 mod ports;
 pub(crate) mod routing;
 pub(crate) mod status;
@@ -32,6 +33,7 @@ pub(crate) async fn run(
         () = stop.cancelled() => {}
         () = failover::run(&local, monitor) => {}
         () = sweep::run(&local, tables.clone(), measured) => {}
+        () = inbound::run(&local.context, tables.clone()) => {}
         () = Allocator::new(&local, &tables, held, used).run() => {}
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use datapath::{EvpnStatus, StepReport};
+use datapath::{EvpnStatus, InboundConnection, StepReport};
 use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
@@ -138,6 +138,21 @@ impl<'a> Client<'a> {
 
     pub(crate) async fn evpn(self, vni: Vni) -> Result<Option<EvpnStatus>, RpcError> {
         call!(self, Request::Evpn(vni) => Evpn)
+    }
+
+    /// Tells a gateway node of connections from outside, and returns whether it has recorded them.
+    pub(crate) async fn inbound(
+        self,
+        domain: Label,
+        connections: Vec<InboundConnection>,
+        are_closed: bool,
+    ) -> Result<bool, RpcError> {
+        let request = Request::Inbound {
+            domain,
+            connections,
+            are_closed,
+        };
+        Ok(self.call(request).await? == Response::Programmed)
     }
 
     /// Sets the host's drain flag, and returns its gateways after the handover.

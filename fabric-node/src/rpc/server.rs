@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use datapath::Datapath;
 use tokio::time::Instant;
 
 use super::pages::{Exports, PageRequest};
@@ -96,6 +97,17 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
         Request::Bgp(destination) => Response::Bgp(gateways::routing_report(&reconcile.directory, destination)),
         Request::Evpn(vni) => Response::Evpn(reconcile.with_datapath(move |it| Ok(it.evpn_status(vni))).await?),
+        Request::Inbound {
+            domain,
+            connections,
+            are_closed,
+        } => {
+            let record = move |datapath: &mut Datapath| datapath.record_inbound(&domain, &connections, are_closed);
+            match reconcile.with_datapath(record).await? {
+                true => Response::Programmed,
+                false => Response::NotYet,
+            }
+        }
         Request::Drain(drained) => {
             gateways::set_drained(&context.membership, drained).await?;
             Response::Gateways(gateways::reports(&reconcile.directory))

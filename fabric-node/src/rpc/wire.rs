@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use datapath::{EvpnStatus, StepReport};
+use datapath::{EvpnStatus, InboundConnection, StepReport};
 use ipnet::IpNet;
 use membership::id::Label;
 use membership::service::Mark;
@@ -70,6 +70,12 @@ pub(super) enum Request {
     /// The announced and learned routes, optionally only those to one address. This and the following need cluster version 7.
     Bgp(Option<IpAddr>),
     Evpn(Vni),
+    /// Tells a gateway node of connections from outside to the caller's backends. It needs cluster version 8.
+    Inbound {
+        domain: Label,
+        connections: Vec<InboundConnection>,
+        are_closed: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

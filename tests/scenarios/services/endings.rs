@@ -2,12 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream};
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::fault::pins;
-use fabric_tests::netns::{inside, output, run};
+use fabric_tests::netns::{inside, output};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, object};
@@ -210,9 +208,12 @@ fn last_endpoint(world: &World) -> Result<()> {
     backend.relocate("fab2", "fab3")?;
     internal.exchange().context("a backend on the client's former host")?;
 
-    ensure!(has_translations(world, "fab1", site.snat()[1])?, "none were imported");
+    ensure!(
+        world.map_has("fab1", "TRANSLATIONS", site.snat()[1])?,
+        "none were imported"
+    );
     eventually("the former host removes the client's translations", || {
-        ensure!(!has_translations(world, "fab3", site.snat()[1])?, "some are left");
+        ensure!(!world.map_has("fab3", "TRANSLATIONS", site.snat()[1])?, "some are left");
         Ok(())
     })?;
     outbound.exchange().and(internal.exchange()).map(drop)
@@ -274,16 +275,4 @@ fn last_fin(world: &World) -> Result<()> {
         ensure!(open.trim().is_empty(), "{open}");
         Ok(())
     })
-}
-
-/// Whether a host's `TRANSLATIONS` map contains an address.
-fn has_translations(world: &World, host: &str, address: IpAddr) -> Result<bool> {
-    let map = pins(&world.lab, host)?.join("state/TRANSLATIONS");
-    let dump = run(Command::new("bpftool").args(["-j", "map", "dump", "pinned"]).arg(map))?;
-    let octets = match address {
-        IpAddr::V4(ipv4) => ipv4.octets().to_vec(),
-        IpAddr::V6(ipv6) => ipv6.octets().to_vec(),
-    };
-    let bytes = Vec::from_iter(octets.iter().map(|octet| format!("\"{octet:#04x}\"")));
-    Ok(String::from_utf8(dump.stdout)?.contains(&bytes.join(",")))
 }

@@ -12,10 +12,40 @@ use super::connections::{Connections, during};
 use super::site::Site;
 use super::survival::translated;
 use super::web::{PORT, query, udp};
-use super::world::{REMOTE, World};
+use super::world::{REMOTE, World, items};
 
 pub(super) fn steps() -> Vec<Step<World>> {
-    vec![step("drain_and_gateway_failures_reset_no_connection", failures)]
+    vec![
+        step("drain_and_gateway_failures_reset_no_connection", failures),
+        step(
+            "silent_clients_of_a_backend_on_a_lost_gateway_node_are_reset",
+            lost_backend,
+        ),
+    ]
+}
+
+/// No packet of these connections has passed another host.
+fn lost_backend(world: &World) -> Result<()> {
+    let site = Site::start(world, "lost", "vxlan", &["fab1", "fab3"])?;
+    let backends = format!("addresses: [{}]", items(site.vms[0].nic.addresses()));
+    site.tenant
+        .apply(&[site.gateway("mode: nat"), site.balancer(&backends, "")])?;
+    site.active("fab1", true)?;
+    let mut connections = Connections::default();
+    connections.over(&site.inbound(&site.vms[0], site.public()), 4)?;
+    for frontend in site.public() {
+        eventually("the standby node knows the connections", || {
+            ensure!(world.map_has("fab2", "STATION_CHOICES", frontend)?, "it has none");
+            Ok(())
+        })?;
+    }
+    world.lab.sh(&["off", "fab1"])?;
+    let outcome = world
+        .lab
+        .wait_peer(&["fab2"], "fab1", "dead")
+        .and_then(|()| connections.are_reset());
+    world.lab.sh(&["start", "fab1"])?;
+    world.plug("fab1").and(outcome)
 }
 
 fn failures(world: &World) -> Result<()> {

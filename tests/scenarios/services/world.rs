@@ -7,10 +7,12 @@
 //! ```
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::process::Command;
 
 use anyhow::Result;
+use fabric_tests::fault::pins;
 use fabric_tests::lab::Lab;
-use fabric_tests::netns::{Netns, output};
+use fabric_tests::netns::{Netns, output, run};
 use fabric_tests::vm::sysctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -68,6 +70,18 @@ impl World {
             output(&netns, &format!("ip route replace default via {hop}"))?;
         }
         Ok(addresses)
+    }
+
+    /// Whether one of a host's persistent maps contains an address.
+    pub(super) fn map_has(&self, host: &str, map: &str, address: IpAddr) -> Result<bool> {
+        let map = pins(&self.lab, host)?.join("state").join(map);
+        let dump = run(Command::new("bpftool").args(["-j", "map", "dump", "pinned"]).arg(map))?;
+        let octets = match address {
+            IpAddr::V4(ipv4) => ipv4.octets().to_vec(),
+            IpAddr::V6(ipv6) => ipv6.octets().to_vec(),
+        };
+        let bytes = Vec::from_iter(octets.iter().map(|octet| format!("\"{octet:#04x}\"")));
+        Ok(String::from_utf8(dump.stdout)?.contains(&bytes.join(",")))
     }
 }
 

@@ -1,10 +1,11 @@
 //! The host port, and node ports. fab1 and fab2 have one; fab3 is a client on the underlay.
 
+use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use fabric_tests::deadline::eventually;
+use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::{command, inside, output, run};
 use fabric_tests::sandbox::contains;
@@ -24,6 +25,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("hosts_and_workloads_reach_each_other", reach),
         step("a_node_port_leads_to_workloads_and_to_hosts", node_ports),
+        step(
+            "a_silent_client_of_a_node_port_is_reset_with_its_backend",
+            silent_clients,
+        ),
         step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
         step("only_the_hosts_own_connections_have_the_ports_address", foreign_rules),
         step("a_host_port_connects_nothing_but_its_host", isolation),
@@ -162,6 +167,30 @@ fn node_ports(lab: &Lab) -> Result<()> {
     let other = "addresses: [10.2.0.201], ports: [{port: 80, nodePort: 30080}], backends: {selector: {}}";
     let refusal = site.tenant.apply(&[object("LoadBalancer", "x", other)]);
     contains(&format!("{refusal:?}"), &["node port 30080 belongs to"])?;
+    site.remove()
+}
+
+/// The resets must pass the host's conntrack, which checks sequence numbers.
+fn silent_clients(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "silent")?;
+    site.balance(FAR.addresses())?;
+    site.connects("fab3", own(0), 30080, "vm", own(0))?;
+    let listener = inside(&site.netns("vm"), || Ok(TcpListener::bind(("::", PORT))?))?;
+    let mut clients = Vec::new();
+    for (client, node) in ["fab3", "fab1"]
+        .into_iter()
+        .flat_map(|client| own(0).map(|node| (client, node)))
+    {
+        let stream = inside(&site.netns(client), || Ok(TcpStream::connect((node, 30080))?))?;
+        stream.set_read_timeout(Some(DEADLINE))?;
+        clients.push((stream, listener.accept()?));
+    }
+    site.vm.unplug("fab2")?;
+    site.vm.endpoint("fab2", "detach")?;
+    for (client, _) in &mut clients {
+        let outcome = client.read(&mut [0]).map_err(|error| error.kind());
+        ensure!(outcome == Err(ErrorKind::ConnectionReset), "{client:?}: {outcome:?}");
+    }
     site.remove()
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A translation is *outdated* if its backend or external address is gone.
 
+pub(crate) mod inbound;
 mod schedule;
 mod sweep;
 mod targets;

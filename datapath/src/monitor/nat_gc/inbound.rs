@@ -1,0 +1,105 @@
+//! Lists the load-balanced connections from outside that end on this host, and records those of other hosts.
+//!
+//! A gateway node resets the clients of a lost backend, if it knows their connections. It learns them from packets, so it
+//! misses those that are idle or pass another node. The backend's host therefore reports them to all gateway nodes.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
+
+use datapath_common::connection::elapsed;
+use datapath_common::nat::{StationChoice, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE, Translation};
+use datapath_common::{Address, ConnectionKey, StationKey};
+use overlay::name::{Mac, Vni};
+use serde::{Deserialize, Serialize};
+
+use super::{NatTables, TCP, zone_of};
+use crate::error::Error;
+use crate::lower::edge::LocalEdge;
+use crate::monitor::conntrack_gc::{milliseconds, seconds};
+use crate::sys::map_handle::MapHandle;
+use crate::table::tables::{address, ip};
+
+/// An established TCP connection from outside to a load balancer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InboundConnection {
+    /// The FDB key of the backend.
+    pub backend: (Vni, Mac),
+    client: SocketAddr,
+    frontend: SocketAddr,
+    /// The conntrack zone, as in a key's protocol field.
+    zone: u32,
+}
+
+impl NatTables {
+    /// The connections to this host's backends that are at least a second old, by the domain's local ID.
+    pub fn inbound_connections(&self) -> Result<BTreeMap<u32, BTreeSet<InboundConnection>>, Error> {
+        const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
+        let (edges, now) = (self.edges.current(), seconds());
+        let backends: HashMap<_, _> = edges.values().flat_map(|edge| local_endpoints(&edge.local)).collect();
+        let is_wanted = |key: &ConnectionKey, entry: &Translation| {
+            entry.flags & (FROM_OUTSIDE | TRANSLATION_REPLY) == FROM_OUTSIDE
+                && key.ip_protocol() == TCP
+                && elapsed(entry.created, now) > 1
+        };
+        let mut connections = BTreeMap::<_, BTreeSet<_>>::new();
+        for (key, entry) in self.translations.read_matching(is_wanted)? {
+            if let Some(backend) = backends.get(&(entry.domain, zone_of(&key, &entry), entry.opposite.source)) {
+                connections.entry(entry.domain).or_default().insert(InboundConnection {
+                    backend: *backend,
+                    client: SocketAddr::new(ip(key.source), (key.ports >> 16) as u16),
+                    frontend: SocketAddr::new(ip(key.destination), key.ports as u16),
+                    zone: key.zone(),
+                });
+            }
+        }
+        Ok(connections)
+    }
+}
+
+/// The FDB keys of the local endpoints, by domain, zone and address.
+fn local_endpoints(local: &LocalEdge) -> impl Iterator<Item = ((u32, u32, Address), (Vni, Mac))> {
+    let members = local
+        .ids
+        .endpoints
+        .keys()
+        .filter_map(|name| local.edge.members.get(name));
+    members.flat_map(|member| {
+        let key = |inner| (local.ids.domain, local.zone(&member.network), address(inner));
+        member.addresses.iter().map(move |inner| (key(*inner), member.station))
+    })
+}
+
+/// Writes another host's report into `STATION_CHOICES`, as if this node had seen the connections' packets.
+pub(crate) fn record(
+    choices: &MapHandle<ConnectionKey, StationChoice>,
+    domain: u32,
+    connections: &[InboundConnection],
+    are_closed: bool,
+) -> Result<(), Error> {
+    let mut changed = Vec::new();
+    for connection in connections {
+        let key = ConnectionKey {
+            domain,
+            ports: u32::from(connection.client.port()) << 16 | u32::from(connection.frontend.port()),
+            protocol: connection.zone | TCP,
+            source: address(connection.client.ip()),
+            destination: address(connection.frontend.ip()),
+        };
+        let choice = StationChoice {
+            station: StationKey {
+                vni: connection.backend.0.get(),
+                mac: connection.backend.1.octets(),
+                zero: [0; 2],
+            },
+            seen: milliseconds(),
+            failures: 0,
+            closed: are_closed.into(),
+        };
+        let known = choices.get(&key)?.filter(|known| known.station == choice.station);
+        // A closed connection's tuple may already belong to another backend.
+        if known.map_or(!are_closed, |known| known.closed != choice.closed) {
+            changed.push((key, choice));
+        }
+    }
+    choices.put(&changed).map_err(|stopped| stopped.error)
+}

@@ -1,0 +1,128 @@
+//! Reports the connections from outside to this host's backends to the gateway nodes, which reset their clients if this host
+//! is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use datapath::{InboundConnection, NatTables};
+use futures::future::join_all;
+use membership::id::NodeId;
+use membership::service::Liveness;
+use overlay::forwarding::Location;
+use overlay::name::{DomainName, Mac, Vni};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::context::Context;
+use crate::reconcile::directory::Content;
+use crate::rpc::{Client, TRANSLATIONS_PAGE};
+
+/// The cluster version that has the call.
+const SINCE: u16 = 8;
+/// Minimum interval between scans.
+const REST: Duration = Duration::from_secs(1);
+/// The pause after a scan is at least this many times its duration, which limits CPU use.
+const SHARE: u32 = 20;
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Connections = Arc<BTreeSet<InboundConnection>>;
+
+/// A domain that has a gateway and a backend on this host.
+struct Domain {
+    name: DomainName,
+    local_id: u32,
+    /// The FDB keys of its endpoints on this host.
+    endpoints: BTreeSet<(Vni, Mac)>,
+    gateway_nodes: BTreeSet<NodeId>,
+}
+
+pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
+    // A node that is not live has no entry, so it is told everything again after a reboot.
+    let mut reported = BTreeMap::<(DomainName, NodeId), Connections>::new();
+    let mut pause = REST;
+    loop {
+        sleep(pause).await;
+        let domains = domains(&context.reconcile.directory.read(), context.membership.id());
+        if domains.is_empty() || context.membership.upgrade().agreed < SINCE {
+            reported.clear();
+            continue;
+        }
+        let (tables, started) = (tables.clone(), Instant::now());
+        let mut open = match spawn_blocking(move || tables.inbound_connections()).await {
+            Ok(Ok(open)) => open,
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot read the connections from outside");
+                continue;
+            }
+            Err(_) => return,
+        };
+        pause = REST.max(started.elapsed() * SHARE);
+        let members = context.membership.members().into_iter();
+        let live = BTreeSet::from_iter(
+            members
+                .filter(|member| member.liveness == Liveness::Live)
+                .map(|member| member.id),
+        );
+        let mut updates = Vec::new();
+        for domain in &domains {
+            let open = Arc::new(open.remove(&domain.local_id).unwrap_or_default());
+            for node in domain.gateway_nodes.intersection(&live) {
+                let (key, open) = ((domain.name.clone(), *node), open.clone());
+                let before = reported.remove(&key).unwrap_or_default();
+                updates.push(async move {
+                    let is_sent = report(context, domain, *node, &before, &open).await;
+                    (key, if is_sent { open } else { before })
+                });
+            }
+        }
+        reported = join_all(updates).await.into_iter().collect();
+    }
+}
+
+fn domains(content: &Content, here: NodeId) -> Vec<Domain> {
+    let domains = content.domains.iter().filter_map(|(name, domain)| {
+        let nodes = content
+            .gateways(name)
+            .flat_map(|gateway| gateway.nodes.iter().flatten());
+        let gateway_nodes = BTreeSet::from_iter(nodes.filter_map(|location| match location {
+            Location::Host(node) => Some(*node),
+            Location::Here | Location::External(_) => None,
+        }));
+        let mut frontends = domain.edge.balancers.values().flat_map(|balancer| &balancer.frontends);
+        if gateway_nodes.is_empty() || frontends.all(|frontend| frontend.network.is_some()) {
+            return None;
+        }
+        let local = domain.edge.members.values().filter(|member| member.host == here);
+        let endpoints = BTreeSet::from_iter(local.map(|member| member.station));
+        let local_id = content.ids.get(name).filter(|_| !endpoints.is_empty())?.domain;
+        Some(Domain {
+            name: name.clone(),
+            local_id,
+            endpoints,
+            gateway_nodes,
+        })
+    });
+    domains.collect()
+}
+
+/// Sends the difference between two lists, and returns whether the node has recorded all of it.
+async fn report(context: &Context, domain: &Domain, node: NodeId, before: &Connections, open: &Connections) -> bool {
+    // The connections of a backend that has left this host are not closed: they have migrated, or need a reset.
+    let closed = before
+        .difference(open)
+        .filter(|connection| domain.endpoints.contains(&connection.backend));
+    let changes = [
+        (closed.copied().collect(), true),
+        (Vec::from_iter(open.difference(before).copied()), false),
+    ];
+    for (connections, are_closed) in changes {
+        for page in connections.chunks(TRANSLATIONS_PAGE) {
+            let call = Client::new(context, node, CALL_TIMEOUT).inbound(domain.name.clone(), page.to_vec(), are_closed);
+            if !matches!(call.await, Ok(true)) {
+                return false;
+            }
+        }
+    }
+    true
+}
