@@ -3,26 +3,35 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Once;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use ipnet::IpNet;
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::{PassCred, RcvBufForce};
 use overlay::view::keys::PublicKey;
 use rtnetlink::LinkUnspec;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use rtnetlink::packet_route::link::LinkAttribute;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Interest};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::plan::{Configuration, KEEPALIVE, PeerState, PeerUpdate, Update};
 use crate::error::Error;
+use crate::sys::foreign_sockets;
 use crate::sys::netlink::{Link, Netlink};
 
 /// Where all implementations have their control sockets.
 pub(super) const SOCKETS: &str = "/var/run/wireguard";
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The kernel's module has no queues that could overflow while a process waits for a CPU. These two hold a burst that long.
+const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
+const TUN_QUEUE_PACKETS: u32 = 8192;
 const START_POLL: Duration = Duration::from_millis(10);
 
 fn socket(name: &str) -> PathBuf {
@@ -63,7 +72,10 @@ pub(super) async fn start(program: &Path, name: &str, mtu: u32, host: &Netlink) 
     let link = host.link_named(name).await?;
     let link = link.ok_or_else(|| Error::encryption(format!("{} has not created {name}", program.display())))?;
     // The program pads packets up to this MTU, and learns of it only while the device is in its own namespace.
-    let message = LinkUnspec::new_with_index(link.ifindex).mtu(mtu).build();
+    let message = LinkUnspec::new_with_index(link.ifindex)
+        .mtu(mtu)
+        .append_extra_attribute(LinkAttribute::TxQueueLen(TUN_QUEUE_PACKETS))
+        .build();
     host.change(message, format!("set the MTU of {name}")).await?;
     read(name).await.map(|_| link)
 }
@@ -96,11 +108,23 @@ pub(super) async fn write(name: &str, update: &Update) -> Result<(), Error> {
     exchange(name, &request).await.map(drop)
 }
 
+/// Debian 12's `wireguard-go` keeps the default size of its UDP sockets, and opens new ones whenever its device comes up.
+fn enlarge_buffers(pid: i32) {
+    static WARNING: Once = Once::new();
+    let enlarge = |socket| Ok(setsockopt(&socket, RcvBufForce, &RECEIVE_BUFFER_BYTES)?);
+    if let Err(error) = foreign_sockets::datagram_sockets(pid).and_then(|all| all.into_iter().try_for_each(enlarge)) {
+        WARNING.call_once(|| tracing::warn!(%error, "cannot enlarge the socket buffers of the userspace WireGuard"));
+    }
+}
+
 /// Sends a request, and returns the lines of a successful reply.
 async fn exchange(name: &str, request: &str) -> Result<Vec<String>, Error> {
     let exchanged = async {
         let mut stream = UnixStream::connect(socket(name)).await?;
+        setsockopt(&stream, PassCred, &true)?;
         stream.write_all(format!("{request}\n").as_bytes()).await?;
+        let peek = || foreign_sockets::sender(stream.as_raw_fd());
+        enlarge_buffers(stream.async_io(Interest::READABLE, peek).await?);
         let (mut reply, mut lines) = (BufReader::new(stream).lines(), Vec::new());
         while let Some(line) = reply.next_line().await? {
             match line.strip_prefix("errno=").map(str::parse::<i32>) {

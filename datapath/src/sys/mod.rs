@@ -7,6 +7,7 @@ mod dump;
 pub(crate) mod events;
 pub(crate) mod fdb;
 pub(crate) mod file;
+pub(crate) mod foreign_sockets;
 pub(crate) mod grace;
 pub(crate) mod host_routes;
 pub(crate) mod link_counters;
