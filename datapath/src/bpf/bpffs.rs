@@ -133,7 +133,8 @@ impl Pins {
         Ok(())
     }
 
-    fn other_builds(&self) -> Result<Vec<PathBuf>, Error> {
+    /// The folders of other builds.
+    pub(super) fn other_builds(&self) -> Result<Vec<PathBuf>, Error> {
         let is_other = |path: &PathBuf| {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             *path == self.former() || name.starts_with(TABLES_PREFIX) && *path != self.tables()

@@ -5,6 +5,7 @@ pub(crate) mod bpffs;
 pub(crate) mod clsact;
 pub(crate) mod expedited_rcu;
 pub(crate) mod features;
+pub(crate) mod former_ids;
 pub(crate) mod load;
 pub(crate) mod maps;
 pub mod object;

@@ -3,6 +3,7 @@
 //! The installed state is cached in memory, and unchanged ports and already routed tunnels are skipped, so the work in
 //! the kernel depends on the size of the change and not of the domain.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay::fact::Binding;
@@ -222,7 +223,11 @@ impl Datapath {
     /// Assigns IDs and routes to the tunnels to a domain's hosts. Installed tunnels keep their routes, provided that
     /// route events are being tracked.
     pub(crate) async fn tunnels(&mut self, wanted: &Forwarding, installed: &Tables) -> Result<Tunnels, Error> {
-        let (planned, tunnels) = Tunnels::plan(wanted, &self.local, &installed.peers);
+        let mut known = Cow::Borrowed(&installed.peers);
+        for (id, tunnel) in &self.upgrade.former_tunnels {
+            known.to_mut().entry(*id).or_insert(*tunnel);
+        }
+        let (planned, tunnels) = Tunnels::plan(wanted, &self.local, &known);
         for host in wanted.hosts.keys().filter(|host| !planned.hosts.contains_key(host)) {
             warn!(%host, "no tunnel: the peer has a different tunnel port or no address family in common with this node");
         }

@@ -105,7 +105,7 @@ impl Datapath {
         let mut datapath = Self {
             node: config.node,
             local,
-            steps: Steps::open(&ebpf, &maps)?,
+            steps: Steps::open(&ebpf, &maps, &pins)?,
             stubs: Stubs {
                 ebpf,
                 node: config.node,

@@ -12,17 +12,19 @@
 //!
 //! Until the cutover, nothing that the old programs use is removed: tunnel devices, stubs on uplinks, or next hops.
 
+use std::collections::BTreeMap;
 use std::mem::offset_of;
 use std::path::Path;
 use std::time::Duration;
 
 use aya::maps::{MapData, MapError, MapType};
-use datapath_common::{Connection, ESTABLISHED_DOMAIN, FragmentState};
+use datapath_common::{Connection, ESTABLISHED_DOMAIN, FragmentState, Peer};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::datapath::Datapath;
 use crate::bpf::bpffs::Pins;
+use crate::bpf::former_ids;
 use crate::bpf::load::activate;
 use crate::error::Error;
 use crate::monitor::conntrack_gc::counter_value;
@@ -37,6 +39,8 @@ const COPY_PASSES_MAX: usize = 3;
 pub(crate) struct Upgrade {
     /// When this build started waiting for the cutover; `None` if it is active.
     pending: Option<Instant>,
+    /// The former build's tunnels, whose IDs this build keeps.
+    pub(crate) former_tunnels: BTreeMap<u32, Peer>,
 }
 
 impl Upgrade {
@@ -45,6 +49,7 @@ impl Upgrade {
         copy_former_maps(pins, false)?;
         Ok(Self {
             pending: pins.has_other_builds()?.then(Instant::now),
+            former_tunnels: former_ids::tunnels(pins)?,
         })
     }
 
@@ -81,6 +86,8 @@ impl Datapath {
         copy_former_maps(&self.stubs.pins, false)?;
         self.stubs.pins.remove_other_builds()?;
         self.upgrade.pending = None;
+        self.upgrade.former_tunnels.clear();
+        self.steps.former.clear();
         info!("took over from a build with other tables");
         self.schedule_full_check();
         self.find_functions()

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::capture::Capture;
 use fabric_tests::deadline::eventually;
+use fabric_tests::fault::{builds, simulate_other_build};
 use fabric_tests::frame::{Addresses, udp};
 use fabric_tests::lab::{Lab, parse_mac};
 use fabric_tests::scenario::{Step, step};
@@ -23,6 +24,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("dead_appliance_instance_is_replaced", failover),
         step("fail_mode_applies_without_a_healthy_appliance_instance", fail_modes),
         step("appliance_cannot_inject_frames", unsolicited),
+        step("frames_inside_an_appliance_stay_valid_across_an_upgrade", upgrade),
     ]
 }
 
@@ -150,6 +152,33 @@ fn unsolicited(lab: &Lab) -> Result<()> {
             socket.set_nonblocking(true)?;
             ensure!(socket.recv(&mut [0]).is_err(), "the {name} appliance reached {ip}");
         }
+    }
+    Ok(())
+}
+
+/// Their MAC addresses hold a step's slot and a tunnel's ID, which a build with new tables must keep.
+fn upgrade(lab: &Lab) -> Result<()> {
+    let site = Site::start(lab, "upgraded")?;
+    let firewall = Firewall::start(site.tenant, "kept", "fab1")?;
+    // The second version takes a slot other than the first free one.
+    for fail_mode in ["open", "closed"] {
+        site.egress(&appliance(&["kept"], fail_mode))?;
+        site.reports("0/instances/kept-in", true)?;
+    }
+    let before = steered_macs(&site, &firewall)?;
+    for host in ["fab3", "fab1"] {
+        lab.sh(&["stop", host])?;
+        simulate_other_build(lab, host)?;
+        lab.sh(&["start", host])?;
+        eventually("the cutover", || {
+            ensure!(builds(lab, host)?.len() == 1, "{host} has the former tables");
+            Ok(())
+        })?;
+        let after = steered_macs(&site, &firewall)?;
+        ensure!(
+            after == before,
+            "after the upgrade of {host}: {before:02x?} became {after:02x?}"
+        );
     }
     Ok(())
 }

@@ -75,11 +75,17 @@ impl Steps {
     fn allocate(&mut self, maps: &Maps, domain: u32, step: &Step, old: Option<u32>) -> Result<Installed, Error> {
         // After a restart `old` is `None`, so search all slots for the step's previous entry.
         let candidates = old.into_iter().chain(self.slots.iter().map(|(slot, _)| slot));
+        let is_same = |other: &map::Step| (other.domain, other.id) == (domain, step.id);
         let previous = candidates
             .filter_map(|slot| maps.steps.get(&slot).ok()?)
-            .find(|it| (it.domain, it.id) == (domain, step.id));
+            .chain(self.former.values().copied())
+            .find(is_same);
+        let former_slot = self
+            .slots
+            .free(domain, |slot| self.former.get(&slot).is_some_and(is_same));
+        let slot = former_slot.or_else(|| self.slots.free(domain, |slot| !self.former.contains_key(&slot)));
         let (slot, entry) = (
-            self.slots.free(domain).ok_or(Error::Full { table: "STEPS" })?,
+            slot.ok_or(Error::Full { table: "STEPS" })?,
             lower(step, domain, &previous.unwrap_or(map::Step::ZERO)),
         );
         let reset = self.counts.get(&slot, 0).and_then(|cpus| {

@@ -16,7 +16,7 @@ use aya::maps::{MapData, PerCpuArray};
 use datapath_common::abi::Context;
 use datapath_common::slot;
 use datapath_common::step::{
-    Binding, LEG_LIST_SHIFT, LEG_NEEDS_DEVICE, STEP_APPLIANCE, STEP_MIRRORS, STEP_WRITES, STEPS_MAX, StepCounts,
+    Binding, LEG_LIST_SHIFT, LEG_NEEDS_DEVICE, STEP_APPLIANCE, STEP_MIRRORS, STEP_WRITES, STEPS_MAX, Step, StepCounts,
     StepList,
 };
 use membership::id::Label;
@@ -26,6 +26,8 @@ use overlay::name::DomainName;
 
 use self::install::Installed;
 use self::slots::Slots;
+use crate::bpf::bpffs::Pins;
+use crate::bpf::former_ids;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::maps::{Maps, shared};
 use crate::bpf::resizable::Usage;
@@ -52,6 +54,8 @@ pub(crate) struct Steps {
     lists: Slots<StepList>,
     /// The ID of the program in each slot of `STEPS`.
     slots: Slots<Option<u32>>,
+    /// During an upgrade, the former build's steps by slot.
+    pub(crate) former: BTreeMap<u32, Step>,
     context: PerCpuArray<MapData, Context>,
     counts: PerCpuArray<MapData, StepCounts>,
     probe_socket: Option<OwnedFd>,
@@ -68,13 +72,14 @@ struct Domain {
 }
 
 impl Steps {
-    pub(crate) fn open(ebpf: &Ebpf, maps: &Maps) -> Result<Self, Error> {
+    pub(crate) fn open(ebpf: &Ebpf, maps: &Maps, pins: &Pins) -> Result<Self, Error> {
         let mut steps = Self {
             packages: Box::new(|_| None),
             domains: BTreeMap::new(),
             bindings: BTreeMap::new(),
             lists: Slots::new([]),
             slots: Slots::new([]),
+            former: former_ids::steps(pins)?,
             context: shared(ebpf, "STEP_CONTEXT")?,
             counts: shared(ebpf, "STEP_COUNTS")?,
             probe_socket: None,
@@ -198,7 +203,7 @@ impl Steps {
         let list: StepList = std::array::from_fn(|index| steps.get(index).map_or(0, |it| it.slot));
         let known = self.lists.iter().find(|(_, it)| **it == list).map(|(index, _)| index);
         let index = known
-            .or_else(|| self.lists.free(domain))
+            .or_else(|| self.lists.free(domain, |_| true))
             .ok_or(Error::Full { table: "STEP_LISTS" })?;
         if known.is_none() {
             maps.step_lists.put(&[(index, list)]).map_err(|stopped| stopped.error)?;

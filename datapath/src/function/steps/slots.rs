@@ -28,13 +28,13 @@ impl<T> Slots<T> {
         slots
     }
 
-    /// The lowest free slot, because the datapath calls low slots directly. `None` if the domain has its share.
-    pub(super) fn free(&self, domain: u32) -> Option<u32> {
+    /// The lowest free slot that suits, because the datapath calls low slots directly. `None` if the domain has its share.
+    pub(super) fn free(&self, domain: u32, suits: impl Fn(u32) -> bool) -> Option<u32> {
         let held = self.0.values().filter(|it| it.domain == domain).count();
         let others = self.0.values().filter(|it| ![0, domain].contains(&it.domain)).count();
         let is_within_share = held < share(STEP_SLOTS as usize, others).max(2 * STEPS_MAX);
         (1..STEP_SLOTS)
-            .find(|slot| !self.0.contains_key(slot))
+            .find(|slot| !self.0.contains_key(slot) && suits(*slot))
             .filter(|_| is_within_share)
     }
 
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn a_slot_is_reused_only_after_its_grace_period() {
         let mut slots = Slots::new([(1, ()), (2, ())]);
-        let rounds = [(); 3].map(|()| (slots.collect(&[2].into()), slots.free(1)));
+        let rounds = [(); 3].map(|()| (slots.collect(&[2].into()), slots.free(1, |_| true)));
         assert_eq!(rounds, [(vec![], Some(3)), (vec![], Some(3)), (vec![1], Some(1))]);
     }
 
@@ -76,8 +76,8 @@ mod tests {
     fn one_domain_cannot_take_all_slots() {
         let mut slots = Slots::new([]);
         for domain in 1..=32 {
-            assert!(slots.free(domain).is_some(), "{domain}");
-            while let Some(slot) = slots.free(domain) {
+            assert!(slots.free(domain, |_| true).is_some(), "{domain}");
+            while let Some(slot) = slots.free(domain, |_| true) {
                 slots.insert(slot, domain, ());
             }
         }

@@ -181,9 +181,7 @@ fn rotation(streams: &Streams<'_>) -> Result<()> {
             contains(&state, &["UDP port 7793 and 7792", "rotation waits for fab3"])
         })?;
         let refused = lab.try_ctl("fab1", &["encryption", "rotate"])?;
-        contains(&String::from_utf8(refused.stderr)?, &["still waits for fab3:"])
-    })?;
-    streams.survive_upgrade("fab3", || {
+        contains(&String::from_utf8(refused.stderr)?, &["still waits for fab3:"])?;
         simulate_other_build(lab, "fab3")?;
         lab.sh(&["start", "fab3"])?;
         settle(lab, "status")

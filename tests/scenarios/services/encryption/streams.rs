@@ -127,22 +127,12 @@ impl<'a> Streams<'a> {
 
     /// Fails if a datagram is lost during an action.
     pub(super) fn survive<T>(&self, action: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.lose_at_most(|| Ok(0), action)
-    }
-
-    /// Like [`Self::survive`], but the cutover of an upgrade may drop, and count, the packets that are in the firewall.
-    pub(super) fn survive_upgrade(&self, host: &str, upgrade: impl FnOnce() -> Result<()>) -> Result<()> {
-        self.lose_at_most(|| self.site.world.lab.dropped(host, "chain_transit"), upgrade)
-    }
-
-    fn lose_at_most<T>(&self, permitted: impl Fn() -> Result<u64>, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let first = self.next.load(Ordering::SeqCst);
         let result = action()?;
         let last = self.next.load(Ordering::SeqCst) + 10;
         self.each(|received| {
             let lost = Vec::from_iter((first..last).filter(|number| !received.contains(number)));
-            let is_explained = lost.len() as u64 <= permitted()?;
-            ensure!(is_explained, "of datagrams {first} to {last}, {lost:?} are lost");
+            ensure!(lost.is_empty(), "of datagrams {first} to {last}, {lost:?} are lost");
             Ok(())
         })
         .with_context(|| self.drops())?;
