@@ -79,17 +79,6 @@ fn obstacle(state: &Value, name: &str) -> Result<Option<String>> {
     Ok(node["obstacle"].as_str().map(str::to_owned))
 }
 
-/// Retries a command that needs a quorum on fab1, until it succeeds or `is_so` holds. Another anchor may have a stale
-/// view, and a change can commit even though a late reply made the command fail.
-fn retry_quorum_command(lab: &Lab, arguments: &[&str], is_so: impl Fn() -> Result<bool>) -> Result<()> {
-    eventually(arguments.join(" "), || {
-        let output = lab.try_ctl("fab1", arguments)?;
-        let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success() || is_so()?, "{error}");
-        Ok(())
-    })
-}
-
 /// Upgrades every host except `fab2`.
 fn rolling_upgrade(lab: &Lab) -> Result<()> {
     for host in ["fab1", "fab3", "fab4"] {
@@ -121,9 +110,15 @@ fn mixed(lab: &Lab) -> Result<()> {
 fn finish_upgrade(lab: &Lab) -> Result<()> {
     lab.upgrade("fab2")?;
     lab.limit_version("fab2", 2)?;
-    retry_quorum_command(lab, &["cluster", "upgrade", "--finish"], || {
-        Ok(upgrade_state(lab, "fab1")?["agreed"] == 2)
+    eventually("no node blocks the upgrade", || {
+        let state = upgrade_state(lab, "fab1")?;
+        ensure!(
+            HOSTS.iter().all(|host| matches!(obstacle(&state, host), Ok(None))),
+            "{state}"
+        );
+        Ok(())
     })?;
+    lab.ctl("fab1", &["cluster", "upgrade", "--finish"])?;
     for host in HOSTS {
         eventually(format!("{host} sees the new cluster version"), || {
             let state = upgrade_state(lab, host)?;
@@ -160,10 +155,9 @@ fn anchors(lab: &Lab) -> Result<()> {
         names.sort();
         Ok(names)
     };
-    let is_anchor = |name: &str| -> Result<bool> { Ok(names("fab1")?.iter().any(|it| it == name)) };
     ensure!(names("fab1")? == ["fab1", "fab2", "fab3"], "{:?}", names("fab1")?);
-    retry_quorum_command(lab, &["anchor", "add", "fab4"], || is_anchor("fab4"))?;
-    retry_quorum_command(lab, &["anchor", "remove", "fab2"], || is_anchor("fab2").map(|is| !is))?;
+    lab.ctl("fab1", &["anchor", "add", "fab4"])?;
+    lab.ctl("fab1", &["anchor", "remove", "fab2"])?;
     for host in HOSTS {
         eventually(format!("{host} knows the anchors"), || {
             ensure!(names(host)? == ["fab1", "fab3", "fab4"], "{:?}", names(host)?);
@@ -171,8 +165,8 @@ fn anchors(lab: &Lab) -> Result<()> {
         })?;
     }
     refused(&lab.try_ctl("fab2", &["anchor", "add", "fab2"])?, &["anchor"])?;
-    retry_quorum_command(lab, &["anchor", "add", "fab2"], || is_anchor("fab2"))?;
-    retry_quorum_command(lab, &["anchor", "remove", "fab4"], || is_anchor("fab4").map(|is| !is))?;
+    lab.ctl("fab1", &["anchor", "add", "fab2"])?;
+    lab.ctl("fab1", &["anchor", "remove", "fab4"])?;
     eventually("the original anchors are restored", || {
         ensure!(names("fab4")? == ["fab1", "fab2", "fab3"], "{:?}", names("fab4")?);
         Ok(())
@@ -191,7 +185,7 @@ fn ca(lab: &Lab) -> Result<()> {
     };
     let (before, _) = roots("fab1")?;
     ensure!(before.len() == 1, "{before:?}");
-    retry_quorum_command(lab, &["ca", "rotate"], || Ok(roots("fab1")?.0.len() == 2))?;
+    lab.ctl("fab1", &["ca", "rotate"])?;
     eventually("all nodes have certificates from the new root", || {
         let (all, pending) = roots("fab1")?;
         ensure!(
@@ -201,7 +195,7 @@ fn ca(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     works(lab, "fab3", "two-roots")?;
-    retry_quorum_command(lab, &["ca", "rotate", "--finish"], || Ok(roots("fab1")?.0.len() == 1))?;
+    lab.ctl("fab1", &["ca", "rotate", "--finish"])?;
     for host in HOSTS {
         eventually(format!("{host} trusts only the new root"), || {
             let (all, _) = roots(host)?;

@@ -167,9 +167,10 @@ pub(crate) fn api_error(view_reader: &ViewReader, error: &ConfigChangeError) -> 
         | ConfigChangeError::Unspoken { .. }
         | ConfigChangeError::Newest(_) => ApiError::refused(message),
         ConfigChangeError::Unknown(_) | ConfigChangeError::Gone(_) => ApiError::not_found(message),
-        ConfigChangeError::NotReady(_) | ConfigChangeError::NoMajority { .. } | ConfigChangeError::Busy => {
-            ApiError::try_again(message)
-        }
+        ConfigChangeError::NotReady(_)
+        | ConfigChangeError::NoMajority { .. }
+        | ConfigChangeError::Busy
+        | ConfigChangeError::Undecided => ApiError::try_again(message),
         ConfigChangeError::Store(_) => ApiError::internal(message),
     }
 }

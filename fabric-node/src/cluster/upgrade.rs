@@ -28,9 +28,18 @@ pub(crate) fn show(view_reader: &ViewReader) -> Upgrade {
 
 /// Raises the cluster version as far as all members allow.
 pub(crate) async fn finish(view_reader: &ViewReader) -> Result<Upgrade, ApiError> {
+    let before = show(view_reader).agreed;
     loop {
-        let raised = view_reader.membership.finish_upgrade().await;
-        raised.map_err(|error| api_error(view_reader, &error))?;
+        if let Err(error) = view_reader.membership.finish_upgrade().await {
+            let (mut error, reached) = (api_error(view_reader, &error), show(view_reader).agreed);
+            if reached > before {
+                error.message = format!(
+                    "the cluster is now at version {reached}, and got no further: {}",
+                    error.message
+                );
+            }
+            return Err(error);
+        }
         let state = show(view_reader);
         if state
             .next

@@ -1,7 +1,5 @@
 //! Tests clusters with mixed wire versions, and raising the cluster version.
 
-use std::time::Duration;
-
 use crate::anchors::three_anchors_at;
 use crate::lab::{DEADLINE, Host, label, red, until, visible_body, wait_for_liveness, write, write_fact};
 use membership::service::{ConfigChangeError, Liveness, Membership, SetupError, join};
@@ -21,31 +19,6 @@ async fn restarted(host: &mut Host, peer: Membership, newest: u16) -> Membership
     drop(peer);
     host.config.wire = Versions::up_to(newest).unwrap();
     host.start().await
-}
-
-/// Retries a configuration change until it succeeds, as an operator would. It can fail transiently: the anchor's view
-/// may lag behind the test's, a new anchor may be in its ledger handover, or a member may be suspected briefly on a
-/// busy machine.
-async fn retry_change<T>(mut decide: impl AsyncFnMut() -> Result<T, ConfigChangeError>) -> T {
-    let mut last = None;
-    let tries = async {
-        loop {
-            match decide().await {
-                Ok(what) => return what,
-                Err(
-                    why @ (ConfigChangeError::NoMajority { .. }
-                    | ConfigChangeError::Refused(_)
-                    | ConfigChangeError::Unspoken { .. }),
-                ) => {
-                    last = Some(why);
-                }
-                Err(why) => panic!("{why}"),
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let done = tokio::time::timeout(DEADLINE, tries).await;
-    done.unwrap_or_else(|_| panic!("the change timed out: {last:?}"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +86,7 @@ async fn old_version_works_until_upgrade_then_is_refused() {
         a.upgrade().nodes.iter().all(|node| node.obstacle.is_none())
     })
     .await;
-    assert_eq!(retry_change(|| a.finish_upgrade()).await, 2);
+    assert_eq!(a.finish_upgrade().await.unwrap(), 2);
     until("all use version 2", || {
         [&a, &b, &c, &d].iter().all(|peer| agreed(peer) == 2)
     })
@@ -181,12 +154,12 @@ async fn removing_dead_member_unblocks_upgrade() {
         a.finish_upgrade().await,
         Err(ConfigChangeError::Unspoken { .. })
     ));
-    assert_eq!(retry_change(|| a.remove_node("three")).await, gone);
+    assert_eq!(a.remove_node("three").await.unwrap(), gone);
     until("c leaves the member list", || a.upgrade().nodes.len() == 2).await;
-    assert_eq!(retry_change(|| a.finish_upgrade()).await, 2);
+    assert_eq!(a.finish_upgrade().await.unwrap(), 2);
     for next in 3..=Versions::SUPPORTED.max() {
         until("b applies the previous upgrade", || agreed(&b) == next - 1).await;
-        assert_eq!(retry_change(|| a.finish_upgrade()).await, next);
+        assert_eq!(a.finish_upgrade().await.unwrap(), next);
     }
     assert!(matches!(a.finish_upgrade().await, Err(ConfigChangeError::Newest(_))));
 }

@@ -245,6 +245,41 @@ mod tests {
         held.map(|kept| kept.authority.certificate().clone()).collect()
     }
 
+    /// Stalls a peer's disk until the returned sender is dropped.
+    async fn stall_disk(peer: &Membership) -> std::sync::mpsc::Sender<()> {
+        let ((resume, resumed), (stall, stalled)) = (std::sync::mpsc::channel(), tokio::sync::oneshot::channel());
+        let state = peer.0.state.clone();
+        tokio::spawn(async move { state.disk.run(move |_| Ok((stall.send(()), resumed.recv()))).await });
+        stalled.await.unwrap();
+        resume
+    }
+
+    /// Two anchors stall between their promise and their accept.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn change_that_may_still_commit_is_not_reported_as_failed() {
+        let (_dirs, [a, b, c]) = three_nodes().await;
+        let (root, made_for) = create_candidate(&a.0.state).unwrap();
+        distribute_key(&a.0.state, &a.0.mesh, &root, made_for).await.unwrap();
+        let votes = async || {
+            b.0.state
+                .disk
+                .run(|store| store.get("decrees", b"ledger"))
+                .await
+                .unwrap()
+        };
+        let (before, mut stalls) = (votes().await, vec![stall_disk(&c).await, stall_disk(&a).await]);
+        let stall_after_promise = async {
+            while votes().await == before {}
+            stalls[1] = stall_disk(&b).await;
+        };
+        let deciding = reconfigure::decide(&a.0.state, &a.0.mesh, ConfigAction::AddRoot(root.clone()));
+        let (outcome, ()) = tokio::join!(deciding, stall_after_promise);
+        assert!(matches!(outcome, Err(ConfigChangeError::Undecided)), "{outcome:?}");
+        drop(stalls);
+        a.rotate_ca().await.unwrap();
+        assert!(roots(&a.0.state).contains(&root));
+    }
+
     /// An anchor distributes a candidate key and is compromised before the root becomes trusted.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn candidate_known_to_removed_anchor_is_never_trusted() {

@@ -38,9 +38,9 @@ const ACCEPTOR_STATE: &[u8] = b"ledger";
 /// Overall timeout for a proposal, including retries after competing proposals.
 const DECIDE_DEADLINE: Duration = Duration::from_secs(20);
 /// Delay between retries, and the maximum random backoff after a competing higher ballot.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(400);
 /// Number of retries for anchors that do not answer. Reconnecting takes a second or two.
-const RETRIES: u32 = 10;
+pub(super) const RETRIES: u32 = 10;
 
 /// A failed cluster configuration change.
 #[derive(Debug, thiserror::Error)]
@@ -101,6 +101,12 @@ pub enum ConfigChangeError {
     /// Concurrent changes prevented this one.
     #[error("the cluster record was changed concurrently; try again")]
     Busy,
+    /// The anchors were asked to accept the change, and too few answered. A later proposal may find and commit it.
+    #[error(
+        "the outcome is unknown: too few anchors confirmed the change, but it may still take effect; once a majority of \
+         the anchors runs, repeat the command"
+    )]
+    Undecided,
     /// Writing to the store failed.
     #[error("the store could not be written: {0}")]
     Store(String),
@@ -221,23 +227,35 @@ fn changes_list(state: &State, request: &Asked) -> bool {
 /// meanwhile.
 pub(crate) async fn decide(state: &Arc<State>, mesh: &Mesh, act: ConfigAction) -> Result<(), ConfigChangeError> {
     let _one_at_a_time = state.proposal_lock.lock().await;
-    let tried = tokio::time::timeout(DECIDE_DEADLINE, propose_with_retries(state, mesh, act));
-    tried.await.unwrap_or(Err(ConfigChangeError::Busy))
+    let (began, mut offered_at) = (state.roster().config().version(), None);
+    let proposing = propose_with_retries(state, mesh, act.clone(), &mut offered_at);
+    match tokio::time::timeout(DECIDE_DEADLINE, proposing).await {
+        Ok(result @ (Ok(()) | Err(ConfigChangeError::Store(_)))) => result,
+        // The maintenance task stores the chain too.
+        _ if is_committed(state, began, &act) => Ok(()),
+        _ if offered_at == Some(state.roster().config().version()) => Err(ConfigChangeError::Undecided),
+        failed => failed.unwrap_or(Err(ConfigChangeError::Busy)),
+    }
 }
 
-async fn propose_with_retries(state: &Arc<State>, mesh: &Mesh, mut act: ConfigAction) -> Result<(), ConfigChangeError> {
+/// Whether this or another proposer has committed the change since a version.
+fn is_committed(state: &State, since: u64, act: &ConfigAction) -> bool {
+    let changes = state.roster().chain().since(since);
+    changes.iter().any(|change| change.decree.act.has_same_effect(act))
+}
+
+/// Sets `offered_at` to the configuration version in which it asks the anchors to accept the change.
+async fn propose_with_retries(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    mut act: ConfigAction,
+    offered_at: &mut Option<u64>,
+) -> Result<(), ConfigChangeError> {
     let (own, mut highest) = (state.id(), None);
     let mut patience = RETRIES;
     let began = state.roster().config().version();
     loop {
-        // Another proposer may already have committed this change.
-        if state
-            .roster()
-            .chain()
-            .since(began)
-            .iter()
-            .any(|step| step.decree.act.has_same_effect(&act))
-        {
+        if is_committed(state, began, &act) {
             return persist(state).await.map_err(ConfigChangeError::from);
         }
         let config = state.roster().config().clone();
@@ -275,7 +293,7 @@ async fn propose_with_retries(state: &Arc<State>, mesh: &Mesh, mut act: ConfigAc
             tokio::time::sleep(PAUSE_MAX).await;
             continue;
         }
-        match propose(state, mesh, &config, wanted, ballot(highest, own)).await {
+        match propose(state, mesh, &config, wanted, ballot(highest, own), offered_at).await {
             Outcome::Decided(decided) => {
                 let done = decided.decree.act.has_same_effect(&act);
                 learn(state, std::slice::from_ref(&decided)).await;
@@ -299,6 +317,8 @@ async fn propose_with_retries(state: &Arc<State>, mesh: &Mesh, mut act: ConfigAc
             }
             Outcome::Refused(why) if why == HANDOVER_PENDING => tokio::time::sleep(PAUSE_MAX).await,
             Outcome::Refused(why) => return Err(ConfigChangeError::Refused(why)),
+            // An anchor may have accepted the change, so only a quorum can tell the outcome.
+            Outcome::NoQuorum(_) if *offered_at == Some(config.version()) => tokio::time::sleep(PAUSE_MAX).await,
             Outcome::NoQuorum(_) if patience > 0 => {
                 patience -= 1;
                 tokio::time::sleep(PAUSE_MAX).await;
@@ -354,13 +374,21 @@ async fn propose(
     config: &ClusterConfig,
     wanted: crate::consensus::config_change::ConfigChange,
     ballot: Ballot,
+    offered_at: &mut Option<u64>,
 ) -> Outcome {
+    let act = wanted.act.clone();
+    let mut send = |request: &Asked| {
+        if matches!(request, Asked::Accept { decree, .. } if decree.act.has_same_effect(&act)) {
+            *offered_at = Some(config.version());
+        }
+        ask_all(state, mesh, config, request)
+    };
     let (mut proposal, request) = Proposal::new(config.clone(), wanted, ballot);
-    let mut asking: FuturesUnordered<PendingReply<'_>> = ask_all(state, mesh, config, &request).collect();
+    let mut asking: FuturesUnordered<PendingReply<'_>> = send(&request).collect();
     loop {
         let Some((node, answer)) = asking.next().await else {
             let Some(request) = proposal.stop_waiting() else { break };
-            asking.extend(ask_all(state, mesh, config, &request));
+            asking.extend(send(&request));
             continue;
         };
         let answer = match answer {
@@ -372,7 +400,7 @@ async fn propose(
         };
         match proposal.handle_reply(node, answer) {
             ProposerAction::Wait => {}
-            ProposerAction::Ask(request) => asking.extend(ask_all(state, mesh, config, &request)),
+            ProposerAction::Ask(request) => asking.extend(send(&request)),
             ProposerAction::Teach(node, above) => {
                 let (steps, again) = (state.roster().chain().since(above), proposal.request());
                 asking.push(Box::pin(async move {
@@ -397,7 +425,7 @@ fn ask_all<'a>(
     mesh: &'a Mesh,
     config: &ClusterConfig,
     request: &Asked,
-) -> impl Iterator<Item = PendingReply<'a>> {
+) -> impl Iterator<Item = PendingReply<'a>> + use<'a> {
     let nodes: Vec<NodeId> = config.anchors().iter().map(|anchor| anchor.node).collect();
     let request = request.clone();
     nodes.into_iter().map(move |node| -> PendingReply<'a> {

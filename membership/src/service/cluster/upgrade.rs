@@ -5,9 +5,10 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use tokio::time::sleep;
 
 use super::anchors::require_anchor;
-use super::reconfigure::{self, ConfigChangeError};
+use super::reconfigure::{self, ConfigChangeError, PAUSE_MAX, RETRIES};
 use crate::consensus::config_change::ConfigAction;
 use crate::id::{Label, NodeId};
 use crate::mesh::Mesh;
@@ -77,6 +78,17 @@ fn status(state: &State) -> Upgrade {
 
 async fn finish(state: &Arc<State>, mesh: &Mesh) -> Result<u16, ConfigChangeError> {
     require_anchor(state)?;
+    // A busy member may be suspected for a moment.
+    for _ in 0..RETRIES {
+        if status(state)
+            .nodes
+            .iter()
+            .all(|node| node.liveness != Liveness::Suspect)
+        {
+            break;
+        }
+        sleep(PAUSE_MAX).await;
+    }
     let Upgrade { agreed, next, nodes } = status(state);
     let version = next.ok_or(ConfigChangeError::Newest(agreed))?;
     let blocked = nodes.iter().filter_map(|node| {
@@ -131,17 +143,22 @@ async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), Conf
         .iter()
         .map(|entry| entry.node)
         .collect();
-    let others = anchors.into_iter().filter(|anchor| *anchor != state.id());
-    let asked = others.map(|anchor| async move {
-        match rpc::ask(mesh, anchor, &Request::Obstacle { version }).await {
-            Ok(obstacle) => obstacle,
-            Err(why) => Some(format!("anchor {anchor} could not be asked: {why}")),
+    let mut retries = 0..RETRIES;
+    loop {
+        let others = anchors.iter().filter(|anchor| **anchor != state.id());
+        let asked = others.map(|anchor| async move {
+            match rpc::ask(mesh, *anchor, &Request::Obstacle { version }).await {
+                Ok(obstacle) => obstacle,
+                Err(why) => Some(format!("anchor {anchor} could not be asked: {why}")),
+            }
+        });
+        match join_all(asked).await.into_iter().flatten().next() {
+            None => return reconfigure::decide(state, mesh, ConfigAction::RaiseWire(version)).await,
+            // That anchor may not have heard of the last member's restart yet.
+            Some(_) if retries.next().is_some() => sleep(PAUSE_MAX).await,
+            Some(why) => return Err(ConfigChangeError::Refused(why)),
         }
-    });
-    if let Some(why) = join_all(asked).await.into_iter().flatten().next() {
-        return Err(ConfigChangeError::Refused(why));
     }
-    reconfigure::decide(state, mesh, ConfigAction::RaiseWire(version)).await
 }
 
 #[cfg(test)]
@@ -170,7 +187,7 @@ mod tests {
     async fn until(what: &str, mut holds: impl FnMut() -> bool) {
         let waits = async {
             while !holds() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(10)).await;
             }
         };
         let met = tokio::time::timeout(Duration::from_secs(30), waits).await;
