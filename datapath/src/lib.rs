@@ -19,8 +19,6 @@ mod host;
 mod lower;
 mod monitor;
 mod port;
-#[cfg(test)]
-mod sim;
 mod sys;
 mod table;
 mod underlay;

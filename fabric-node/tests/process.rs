@@ -214,10 +214,7 @@ fn run_uses_flags_saved_by_init() {
 /// Runs as the user `nobody`, with a copy of the program that this user may execute.
 #[test]
 fn permission_errors_suggest_running_as_root() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can become somebody else");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let open = std::fs::Permissions::from_mode(0o755);
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::set_permissions(dir.path(), open).expect("opened");
@@ -354,10 +351,7 @@ async fn purge_is_refused_while_daemon_runs() {
 
 #[test]
 fn purge_former_works_without_data_directory() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can look at what the kernel has pinned");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let dir = tempfile::tempdir().expect("a directory");
     let gone = dir.path().join("none").display().to_string();
     let output = node(&["purge", "--data", &gone, "--former", "aaaaaaaaaaaa"]);
@@ -397,10 +391,7 @@ async fn reset_needs_confirmation_and_stopped_daemon() {
     assert_eq!(unsure.status.code(), Some(1), "{}", stderr(&unsure));
     assert!(stderr(&unsure).contains("--yes"), "{}", stderr(&unsure));
     assert!(config.data.join("node.key").exists());
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can purge");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let done = reset(&["--yes"]);
     assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     let left = std::fs::read_dir(&config.data).expect("there").count();

@@ -311,7 +311,6 @@ mod tests {
     use crate::bpf::features::KernelFeatures;
     use crate::bpf::load::{Loaded, load};
     use crate::lower::LocalVtep;
-    use crate::sim::privileged::privileged;
 
     const BPFFS: &str = "/sys/fs/bpf";
 
@@ -416,9 +415,6 @@ mod tests {
 
     #[test]
     fn clsact_filters_persist_and_are_replaced_and_purged() {
-        if privileged("clsact_filters_persist_and_are_replaced_and_purged") {
-            let thread = std::thread::spawn(clsact_scenario);
-            thread.join().expect("the thread");
-        }
+        std::thread::spawn(clsact_scenario).join().expect("the thread");
     }
 }

@@ -201,7 +201,6 @@ mod tests {
     use aya::maps::{HashMap, IterableMap as _};
 
     use super::*;
-    use crate::sim::privileged::privileged;
 
     fn raw(data: &MapData) -> RawMap {
         let info = data.info().expect("a map");
@@ -225,9 +224,6 @@ mod tests {
 
     #[test]
     fn copied_values_are_zero_extended_or_truncated() {
-        if !privileged("copied_values_are_zero_extended_or_truncated") {
-            return;
-        }
         let (_small, from) = hash::<[u32; 2]>(&[(1, [10, 11]), (2, [20, 21])]);
         let (grown, to) = hash::<[u32; 3]>(&[(2, [7, 7, 7])]);
         assert_eq!(from.copy_to(&to, None, false).expect("copy"), 1);
@@ -250,9 +246,6 @@ mod tests {
 
     #[test]
     fn copy_keeps_the_more_recently_seen_entry() {
-        if !privileged("copy_keeps_the_more_recently_seen_entry") {
-            return;
-        }
         for (replace, tie) in [(false, 'b'), (true, 'a')] {
             let value = |seen, who: char| [seen, who.into()];
             let (_former, from) = hash::<[u32; 2]>(&[(1, value(7, 'a')), (2, value(7, 'a')), (3, value(7, 'a'))]);
@@ -267,9 +260,6 @@ mod tests {
 
     #[test]
     fn copy_stops_when_the_target_is_full() {
-        if !privileged("copy_stops_when_the_target_is_full") {
-            return;
-        }
         let all: Vec<(u32, u32)> = (0..100).map(|n| (n, n)).collect();
         let (_all, from) = hash::<u32>(&all);
         let few = HashMap::<MapData, u32, u32>::create(10, 0).expect("a map");

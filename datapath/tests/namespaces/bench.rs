@@ -8,7 +8,7 @@ use overlay::forwarding::{Action, Direction, FdbEntry, Forwarding, Location, Pee
 use overlay::name::Mac;
 
 use crate::lab::two_hosts;
-use crate::namespace::{Namespace, privileged};
+use crate::rig::namespace::Namespace;
 use crate::wanted::{Workload, domain, label, vni};
 
 const STATIONS: u32 = 10_000;
@@ -47,9 +47,6 @@ fn rule(group: u16) -> Rule {
 #[test]
 #[ignore = "prints times"]
 fn one_endpoint_among_many() {
-    if !privileged("one_endpoint_among_many") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let namespaces: Vec<Namespace> = (0..20).map(|_| Namespace::new("web")).collect();
     let named = namespaces.iter().enumerate().map(|(at, namespace)| {

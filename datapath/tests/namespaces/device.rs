@@ -1,15 +1,13 @@
 //! The lifecycle and self-test of the kernel's tunnel device, and the accounting of kernel drops on interfaces.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::net::UdpSocket;
 
 use overlay::forwarding::Forwarding;
 use overlay::object::domain::Encapsulation;
 
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
-use crate::tap::open_tap;
+use crate::rig::namespace::{Namespace, eventually};
+use crate::rig::tap::Tap;
 use crate::wanted::{Workload, domain};
 
 /// The name of the host's VXLAN device, unless the device reports a problem.
@@ -34,9 +32,6 @@ fn is_up(host: &Host, name: &str) -> bool {
 
 #[test]
 fn tunnel_device_is_created_kept_repaired_and_purged() {
-    if !privileged("tunnel_device_is_created_kept_repaired_and_purged") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -77,9 +72,6 @@ fn tunnel_device_is_created_kept_repaired_and_purged() {
 
 #[test]
 fn busy_udp_port_is_reported_and_forwarding_continues() {
-    if !privileged("busy_udp_port_is_reported_and_forwarding_continues") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     a.kill();
     a.purge();
@@ -105,9 +97,6 @@ fn busy_udp_port_is_reported_and_forwarding_continues() {
 
 #[test]
 fn self_test_passes_and_reports_failures() {
-    if !privileged("self_test_passes_and_reports_failures") {
-        return;
-    }
     let (a, _b) = two_hosts(true, true);
     let verdict = || {
         Some(a.status().self_test)
@@ -135,9 +124,6 @@ fn self_test_passes_and_reports_failures() {
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
 fn self_test_covers_geneve_device() {
-    if !privileged("self_test_covers_geneve_device") {
-        return;
-    }
     let (a, b) = two_hosts(true, true);
     a.program(&Forwarding {
         encapsulation: Encapsulation::Geneve,
@@ -162,15 +148,11 @@ fn self_test_covers_geneve_device() {
 /// The test never reads from the tap, so its queue overflows.
 #[test]
 fn kernel_drops_on_interface_are_counted_per_endpoint() {
-    if !privileged("kernel_drops_on_interface_are_counted_per_endpoint") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     a.namespace.must("ip link set tap0 txqueuelen 4");
-    let tap = a.namespace.thread(async || open_tap("tap0"));
-    let mut tap: File = tap.join().expect("the tap opens");
+    let mut tap = a.namespace.enter(|| Tap::open_existing("tap0"));
     let vm = Workload::on_interface("vm", 1, &a, "tap0");
     let workloads = [&vm, &Workload::in_namespace("web", 2, &a, &web)];
     a.program(&domain("red", 100, &workloads, &a, &[&b]));
@@ -191,7 +173,7 @@ fn kernel_drops_on_interface_are_counted_per_endpoint() {
     sender.join().expect("thread panicked");
     eventually("the queue overflow is counted", || lost() >= 90);
     // A packet that eBPF drops is not also counted as a kernel drop.
-    tap.write_all(&[0xff; 64]).expect("write to the tap");
+    tap.send(&[0xff; 64], &[]).expect("write to the tap");
     eventually("eBPF drops the frame", || {
         a.drops().iter().any(|line| line.reason == "source_mac")
     });

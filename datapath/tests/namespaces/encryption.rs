@@ -9,7 +9,7 @@ use overlay::object::domain::Encryption;
 use overlay::view::keys::{PrivateKey, TunnelKey, TunnelKeys};
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain};
 
 fn keys(host: &Host, epochs: &[u64]) -> Vec<(TunnelKey, PrivateKey)> {
@@ -111,14 +111,10 @@ fn fails_closed_and_rotates(ipv4: bool) {
 
 #[test]
 fn encrypted_tunnels_fail_closed_and_rotate_over_ipv4() {
-    if privileged("encrypted_tunnels_fail_closed_and_rotate_over_ipv4") {
-        fails_closed_and_rotates(true);
-    }
+    fails_closed_and_rotates(true);
 }
 
 #[test]
 fn encrypted_tunnels_fail_closed_and_rotate_over_ipv6() {
-    if privileged("encrypted_tunnels_fail_closed_and_rotate_over_ipv6") {
-        fails_closed_and_rotates(false);
-    }
+    fails_closed_and_rotates(false);
 }

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use nix::libc;
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
 /// The IEEE 802 local experimental EtherType.
@@ -167,9 +167,6 @@ fn check_frames_cross_hosts(v6: bool) {
 /// The receiver is a macvlan interface behind a workload, with addresses that the fabric does not know.
 #[test]
 fn unknown_unicast_is_delivered_only_with_flooding() {
-    if !privileged("unknown_unicast_is_delivered_only_with_flooding") {
-        return;
-    }
     let (a, b, web, far) = connected_hosts(false);
     far.must("ip link add link eth0 name behind0 address 02:00:00:00:77:77 type macvlan mode bridge");
     far.must("ip addr add 10.0.0.77/32 dev behind0");
@@ -195,14 +192,10 @@ fn unknown_unicast_is_delivered_only_with_flooding() {
 
 #[test]
 fn multicast_and_non_ip_frames_cross_hosts_over_ipv4() {
-    if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv4") {
-        check_frames_cross_hosts(false);
-    }
+    check_frames_cross_hosts(false);
 }
 
 #[test]
 fn multicast_and_non_ip_frames_cross_hosts_over_ipv6() {
-    if privileged("multicast_and_non_ip_frames_cross_hosts_over_ipv6") {
-        check_frames_cross_hosts(true);
-    }
+    check_frames_cross_hosts(true);
 }

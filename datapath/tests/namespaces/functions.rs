@@ -12,7 +12,7 @@ use datapath::{FailMode, FunctionHook, LoadedFunction};
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
 /// A temporary copy of a function's object file, deleted on drop.
@@ -140,9 +140,6 @@ impl Stream {
 
 #[test]
 fn functions_are_swapped_and_removed_without_packet_loss() {
-    if !privileged("functions_are_swapped_and_removed_without_packet_loss") {
-        return;
-    }
     let (a, b, web, db) = red_domain();
     let objects = ["pass", "pass.o", "count", "count.o"].map(Object::new);
     let stream = Stream::start(&web, &db, "10.0.0.2");
@@ -173,9 +170,6 @@ fn functions_are_swapped_and_removed_without_packet_loss() {
 
 #[test]
 fn functions_survive_restart_and_domain_removal_but_not_purge() {
-    if !privileged("functions_survive_restart_and_domain_removal_but_not_purge") {
-        return;
-    }
     let (mut a, b, web, db) = red_domain();
     let (pass, drop) = (Object::new("pass.o"), Object::new("drop"));
     load(&a, "first", FunctionHook::Flow, &pass).expect("valid function");
@@ -217,9 +211,6 @@ fn functions_survive_restart_and_domain_removal_but_not_purge() {
 
 #[test]
 fn functions_do_not_bypass_policy() {
-    if !privileged("functions_do_not_bypass_policy") {
-        return;
-    }
     let (a, b, web, db) = red_domain();
     let pass = Object::new("pass");
     for host in [&a, &b] {
@@ -240,9 +231,6 @@ fn functions_do_not_bypass_policy() {
 
 #[test]
 fn invalid_functions_are_rejected_with_a_reason() {
-    if !privileged("invalid_functions_are_rejected_with_a_reason") {
-        return;
-    }
     let (a, _b, web, _db) = red_domain();
     let (_, pass) = FUNCTIONS
         .iter()
@@ -302,9 +290,6 @@ fn invalid_functions_are_rejected_with_a_reason() {
 
 #[test]
 fn loader_survives_corrupt_object_files() {
-    if !privileged("loader_survives_corrupt_object_files") {
-        return;
-    }
     let (a, _b, web, _db) = red_domain();
     for name in ["count", "count.o"] {
         let (_, whole) = FUNCTIONS.iter().find(|(known, _)| *known == name).expect("a function");

@@ -12,7 +12,7 @@ use overlay::object::domain::{DefaultPolicy, Encapsulation};
 
 use crate::functions::{Object, functions, load, red_domain, remove};
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{DEADLINE, Namespace, eventually, must, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually, must};
 use crate::wanted::{Workload, domain, rule};
 
 /// The only UDP port that the policy allows.
@@ -42,9 +42,6 @@ fn managed(host: &Host) -> usize {
 
 #[test]
 fn old_build_resources_stay_until_cutover() {
-    if !privileged("old_build_resources_stay_until_cutover") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -115,9 +112,6 @@ fn connections(path: &Path) -> HashMap<MapData, ConnectionKey, Connection> {
 
 #[test]
 fn interrupted_cutover_is_repeated_without_losing_connections() {
-    if !privileged("interrupted_cutover_is_repeated_without_losing_connections") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -188,9 +182,6 @@ fn lengthen_values(pin: &Path) -> Vec<ConnectionKey> {
 
 #[test]
 fn connections_migrate_from_a_map_with_longer_values() {
-    if !privileged("connections_migrate_from_a_map_with_longer_values") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -242,9 +233,6 @@ fn connections_migrate_from_a_map_with_longer_values() {
 
 #[test]
 fn functions_survive_upgrade_to_another_map_layout() {
-    if !privileged("functions_survive_upgrade_to_another_map_layout") {
-        return;
-    }
     let (mut a, b, web, db) = red_domain();
     let object = Object::new("drop");
     load(&a, "deny", FunctionHook::Packet, &object).expect("valid function");

@@ -4,7 +4,7 @@ use datapath::PortState;
 use overlay::fact::Binding;
 
 use crate::lab::{dropped, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
 /// The reason why a port is waiting. Panics if it is programmed.
@@ -18,9 +18,6 @@ fn waiting_reason(state: &PortState) -> &str {
 /// Tunnels cannot carry SCTP GSO packets, so the kernel must segment them before they leave a Fabric veth.
 #[test]
 fn sctp_gso_is_disabled_on_veths() {
-    if !privileged("sctp_gso_is_disabled_on_veths") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let wanted = domain("red", 100, &[&Workload::in_namespace("web", 1, &a, &web)], &a, &[&b]);
@@ -47,9 +44,6 @@ fn sctp_gso_is_disabled_on_veths() {
 
 #[test]
 fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
-    if !privileged("unusable_interfaces_are_rejected_and_other_ports_programmed") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let here = &a.namespace;
@@ -128,9 +122,6 @@ fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
 
 #[test]
 fn host_side_veth_has_no_arp_or_addresses() {
-    if !privileged("host_side_veth_has_no_arp_or_addresses") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
@@ -162,9 +153,6 @@ fn host_side_veth_has_no_arp_or_addresses() {
 
 #[test]
 fn waiting_port_attaches_when_interface_appears() {
-    if !privileged("waiting_port_attaches_when_interface_appears") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let workloads = [&Workload::on_interface("vm", 1, &a, "tap0")];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
@@ -189,9 +177,6 @@ fn waiting_port_attaches_when_interface_appears() {
 
 #[test]
 fn waiting_port_attaches_when_namespace_appears() {
-    if !privileged("waiting_port_attaches_when_namespace_appears") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let name = web.name.clone();
@@ -225,9 +210,6 @@ fn waiting_port_attaches_when_namespace_appears() {
 
 #[test]
 fn detached_tap_is_left_down_and_free_for_another_domain() {
-    if !privileged("detached_tap_is_left_down_and_free_for_another_domain") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     let vm = [&Workload::on_interface("vm", 1, &a, "tap0")];
@@ -248,9 +230,6 @@ fn detached_tap_is_left_down_and_free_for_another_domain() {
 
 #[test]
 fn endpoints_can_swap_interfaces() {
-    if !privileged("endpoints_can_swap_interfaces") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     a.namespace.must("ip tuntap add dev tap1 mode tap");
@@ -281,9 +260,6 @@ fn endpoints_can_swap_interfaces() {
 
 #[test]
 fn host_stack_and_workload_are_isolated() {
-    if !privileged("host_stack_and_workload_are_isolated") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];

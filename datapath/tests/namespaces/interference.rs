@@ -6,7 +6,7 @@ use overlay::fact::Binding;
 use overlay::forwarding::{Action, Direction, Port, Protocol, Segment};
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label, rule, vni};
 
 fn name(state: &PortState) -> &str {
@@ -18,9 +18,6 @@ fn name(state: &PortState) -> &str {
 
 #[test]
 fn detached_stubs_are_reattached() {
-    if !privileged("detached_stubs_are_reattached") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -43,9 +40,6 @@ fn detached_stubs_are_reattached() {
 
 #[test]
 fn deleted_map_entry_is_detected_and_repaired() {
-    if !privileged("deleted_map_entry_is_detected_and_repaired") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -71,9 +65,6 @@ fn deleted_map_entry_is_detected_and_repaired() {
 
 #[test]
 fn stubs_stop_using_maps_whose_pins_were_removed() {
-    if !privileged("stubs_stop_using_maps_whose_pins_were_removed") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -106,9 +97,6 @@ fn stubs_stop_using_maps_whose_pins_were_removed() {
 
 #[test]
 fn entries_with_unknown_local_ids_are_removed() {
-    if !privileged("entries_with_unknown_local_ids_are_removed") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let red = [
@@ -129,9 +117,6 @@ fn entries_with_unknown_local_ids_are_removed() {
 
 #[test]
 fn full_map_is_reported_and_the_rest_is_programmed() {
-    if !privileged("full_map_is_reported_and_the_rest_is_programmed") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -166,9 +151,6 @@ fn full_map_is_reported_and_the_rest_is_programmed() {
 
 #[test]
 fn oversized_rule_set_keeps_the_previous_rules() {
-    if !privileged("oversized_rule_set_keeps_the_previous_rules") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db, more) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("more"));
     let workloads = [
@@ -200,9 +182,6 @@ fn oversized_rule_set_keeps_the_previous_rules() {
 
 #[test]
 fn local_id_exhaustion_is_reported_and_recoverable() {
-    if !privileged("local_id_exhaustion_is_reported_and_recoverable") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -237,9 +216,6 @@ fn local_id_exhaustion_is_reported_and_recoverable() {
 
 #[test]
 fn interface_that_reuses_an_ifindex_is_left_alone() {
-    if !privileged("interface_that_reuses_an_ifindex_is_left_alone") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     a.namespace.must("ip link add vm0 index 4242 type veth peer name vm1");
     let vm = [&Workload::on_interface("vm", 1, &a, "vm0")];
@@ -269,9 +245,6 @@ fn interface_that_reuses_an_ifindex_is_left_alone() {
 
 #[test]
 fn renamed_moved_or_enslaved_interface_is_set_down() {
-    if !privileged("renamed_moved_or_enslaved_interface_is_set_down") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let elsewhere = Namespace::new("elsewhere");
     let here = &a.namespace;
@@ -328,9 +301,6 @@ fn renamed_moved_or_enslaved_interface_is_set_down() {
 
 #[test]
 fn fabric_veth_is_rejected_as_workload_interface() {
-    if !privileged("fabric_veth_is_rejected_as_workload_interface") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let web = Workload::in_namespace("web", 1, &a, &web);
@@ -353,9 +323,6 @@ fn fabric_veth_is_rejected_as_workload_interface() {
 
 #[test]
 fn workload_that_disables_ipv6_keeps_ipv4() {
-    if !privileged("workload_that_disables_ipv6_keeps_ipv4") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -374,9 +341,6 @@ fn workload_that_disables_ipv6_keeps_ipv4() {
 
 #[test]
 fn two_nodes_coexist_in_one_namespace() {
-    if !privileged("two_nodes_coexist_in_one_namespace") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [

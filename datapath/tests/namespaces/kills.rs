@@ -9,7 +9,7 @@ use overlay::forwarding::{Action, Direction, Forwarding, Protocol};
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
 
 /// The environment variable that passes the namespace names and node IDs to the child process.
@@ -24,12 +24,8 @@ fn workloads(a: &Host, b: &Host, [web, db, far]: [&Namespace; 3]) -> [Workload; 
     ]
 }
 
-/// The child process to be killed: opens the datapath and applies in a loop. Does nothing unless `TASK` is set.
-#[test]
-fn child_process_applies_in_a_loop() {
-    let Ok(task) = std::env::var(TASK) else {
-        return;
-    };
+/// The child process to be killed: opens the datapath and applies in a loop.
+fn child_process(task: &str) -> ! {
     let mut words = task.split(' ');
     let mut word = || words.next().expect("an argument");
     let mut host = |number| {
@@ -62,7 +58,11 @@ fn start(a: &Host, b: &Host, namespaces: [&Namespace; 3]) -> Child {
         a.namespace.name, a.node, b.namespace.name, b.node
     );
     Command::new(std::env::current_exe().expect("this program"))
-        .args(["--exact", "kills::child_process_applies_in_a_loop", "--nocapture"])
+        .args([
+            "--exact",
+            "kills::sigkill_during_apply_leaves_consistent_state",
+            "--nocapture",
+        ])
         .env(TASK, task)
         .stdout(Stdio::null())
         .spawn()
@@ -71,8 +71,8 @@ fn start(a: &Host, b: &Host, namespaces: [&Namespace; 3]) -> Child {
 
 #[test]
 fn sigkill_during_apply_leaves_consistent_state() {
-    if !privileged("sigkill_during_apply_leaves_consistent_state") {
-        return;
+    if let Ok(task) = std::env::var(TASK) {
+        child_process(&task);
     }
     let (mut a, b) = two_hosts(true, false);
     let (web, db, far) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("far"));

@@ -14,7 +14,7 @@ use overlay::fact::{Binding, Vtep};
 use overlay::forwarding::{Change, Forwarding};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::namespace::{Namespace, eventually, must, unique};
+use crate::rig::namespace::{Namespace, eventually, must, unique};
 use crate::wanted::label;
 
 pub(crate) const BPFFS: &str = "/sys/fs/bpf";

@@ -9,14 +9,11 @@ use datapath_common::{Connection, ConnectionKey};
 use overlay::forwarding::Change;
 
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
 #[test]
 fn kill_and_restart_lose_no_packets() {
-    if !privileged("kill_and_restart_lose_no_packets") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -52,9 +49,6 @@ fn kill_and_restart_lose_no_packets() {
 
 #[test]
 fn detached_workload_is_unreachable_and_its_veth_deleted() {
-    if !privileged("detached_workload_is_unreachable_and_its_veth_deleted") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db, far) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("far"));
     let all = [
@@ -82,9 +76,6 @@ fn detached_workload_is_unreachable_and_its_veth_deleted() {
 
 #[test]
 fn purge_removes_everything_after_partial_deletion() {
-    if !privileged("purge_removes_everything_after_partial_deletion") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     a.namespace.must("ip link add other0 type veth peer name other1");
@@ -117,9 +108,6 @@ fn purge_removes_everything_after_partial_deletion() {
 
 #[test]
 fn datapath_opens_without_tunnel_address_and_tracks_it() {
-    if !privileged("datapath_opens_without_tunnel_address_and_tracks_it") {
-        return;
-    }
     let mut host = Host::new(1, true, false);
     host.open();
     assert_eq!(host.status().underlay, []);
@@ -147,9 +135,6 @@ fn datapath_opens_without_tunnel_address_and_tracks_it() {
 
 #[test]
 fn removed_pins_are_recreated() {
-    if !privileged("removed_pins_are_recreated") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -169,9 +154,6 @@ fn removed_pins_are_recreated() {
 
 #[test]
 fn restart_recovers_from_loss_of_all_kernel_state() {
-    if !privileged("restart_recovers_from_loss_of_all_kernel_state") {
-        return;
-    }
     let (mut a, mut b) = two_hosts(true, true);
     let (web, db, far) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("far"));
     let all = [
@@ -221,9 +203,6 @@ fn restart_recovers_from_loss_of_all_kernel_state() {
 
 #[test]
 fn maps_with_wrong_layout_are_replaced() {
-    if !privileged("maps_with_wrong_layout_are_replaced") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let all = [
@@ -262,9 +241,6 @@ fn maps_with_wrong_layout_are_replaced() {
 
 #[test]
 fn conntrack_gc_removes_expired_and_orphaned_connections() {
-    if !privileged("conntrack_gc_removes_expired_and_orphaned_connections") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
@@ -304,9 +280,6 @@ fn conntrack_gc_removes_expired_and_orphaned_connections() {
 
 #[test]
 fn half_created_veths_are_removed_after_crash() {
-    if !privileged("half_created_veths_are_removed_after_crash") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
@@ -351,9 +324,6 @@ fn half_created_veths_are_removed_after_crash() {
 
 #[test]
 fn change_to_domain_without_local_networks_needs_no_full_apply() {
-    if !privileged("change_to_domain_without_local_networks_needs_no_full_apply") {
-        return;
-    }
     let (a, _b) = two_hosts(true, false);
     let mut forwarding = domain("red", 100, &[], &a, &[]);
     forwarding.networks.clear();
@@ -372,9 +342,6 @@ fn change_to_domain_without_local_networks_needs_no_full_apply() {
 /// This case is common, because every change of a domain includes the next hops of its routes.
 #[test]
 fn replaced_tap_is_attached_by_change_to_other_stations() {
-    if !privileged("replaced_tap_is_attached_by_change_to_other_stations") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     let (vm, hop) = (

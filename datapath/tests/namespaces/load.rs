@@ -11,7 +11,7 @@ use nix::libc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
-use crate::namespace::{Namespace, eventually};
+use crate::rig::namespace::{Namespace, eventually};
 
 /// UDP echo sockets of the client. Each has a flow to every server port.
 const SOCKETS: u16 = 90;

@@ -1,5 +1,9 @@
 //! Tests the datapath with real packets in network namespaces: two hosts joined by a veth, and a namespace per
-//! workload. Needs root. Without it each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! workload. Needs root.
+
+#[path = "../rig/mod.rs"]
+#[expect(dead_code, reason = "each suite uses a part of it")]
+mod rig;
 
 mod bench;
 mod calls;
@@ -16,7 +20,6 @@ mod lifecycle;
 mod load;
 mod map_sizes;
 mod migration;
-mod namespace;
 mod offload_test;
 mod probes;
 mod punts;

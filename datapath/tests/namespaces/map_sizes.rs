@@ -10,7 +10,7 @@ use overlay::forwarding::{Action, Direction, Protocol};
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
 
 fn pinned(host: &Host) -> Vec<(String, MapData)> {
@@ -41,9 +41,6 @@ fn empty_bytes(map: &MapData) -> u32 {
 
 #[test]
 fn maps_start_small_and_grow_under_traffic() {
-    if !privileged("maps_start_small_and_grow_under_traffic") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -84,9 +81,6 @@ fn maps_start_small_and_grow_under_traffic() {
 
 #[test]
 fn no_packet_is_lost_while_a_table_grows() {
-    if !privileged("no_packet_is_lost_while_a_table_grows") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [

@@ -4,14 +4,10 @@ use overlay::forwarding::edge::ClosedConnection;
 use overlay::view::edge::PortBlock;
 
 use crate::lab::two_hosts;
-use crate::namespace::privileged;
 
 /// A host exports by port alone, so an import may include outdated records of other domains.
 #[test]
 fn import_keeps_the_newest_time_wait_record() {
-    if !privileged("import_keeps_the_newest_time_wait_record") {
-        return;
-    }
     let (host, _) = two_hosts(true, false);
     let sequences = host.with(|datapath| {
         let block = PortBlock {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use etherparse::PacketBuilder;
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{eventually, privileged};
+use crate::rig::namespace::eventually;
 use crate::wanted::domain;
 
 /// The source and destination MAC address of test frames. `VXLAN_HEADER` is their VXLAN header.
@@ -64,16 +64,12 @@ fn check_gso_arrives_intact(v6: bool) {
 
 #[test]
 fn gso_packets_arrive_intact_over_ipv4() {
-    if privileged("gso_packets_arrive_intact_over_ipv4") {
-        check_gso_arrives_intact(false);
-    }
+    check_gso_arrives_intact(false);
 }
 
 #[test]
 fn gso_packets_arrive_intact_over_ipv6() {
-    if privileged("gso_packets_arrive_intact_over_ipv6") {
-        check_gso_arrives_intact(true);
-    }
+    check_gso_arrives_intact(true);
 }
 
 /// Simulates a faulty NIC with an nftables rule on tunnelled GSO packets. The fault must be reported, and cleared after
@@ -104,17 +100,13 @@ fn check_fault_is_reported_and_cleared(v6: bool, harm: &str, what: &str) {
 
 #[test]
 fn nic_that_drops_gso_packets_is_reported() {
-    if privileged("nic_that_drops_gso_packets_is_reported") {
-        check_fault_is_reported_and_cleared(false, "drop", "0 of 8 segments arrived, while");
-    }
+    check_fault_is_reported_and_cleared(false, "drop", "0 of 8 segments arrived, while");
 }
 
 /// The sequence number follows the UDP, VXLAN, Ethernet and IPv6 headers and 4 bytes of the TCP header.
 #[test]
 fn nic_that_corrupts_sequence_numbers_is_reported() {
-    if privileged("nic_that_corrupts_sequence_numbers_is_reported") {
-        check_fault_is_reported_and_cleared(true, "@th,592,32 set 77", "0 of 8 segments arrived, 1 were wrong");
-    }
+    check_fault_is_reported_and_cleared(true, "@th,592,32 set 77", "0 of 8 segments arrived, 1 were wrong");
 }
 
 /// The number of packets received on a host's tunnel device.
@@ -129,9 +121,6 @@ fn received(host: &Host, device: &str) -> u64 {
 
 #[test]
 fn peer_without_daemon_gives_no_test_result() {
-    if !privileged("peer_without_daemon_gives_no_test_result") {
-        return;
-    }
     let (a, mut b) = two_hosts(true, false);
     let remote = IpAddr::from(b.ipv4.expect("over IPv4"));
     b.apply(&domain("red", 100, &[], &b, &[&a]));
@@ -168,9 +157,6 @@ fn send(from: &Host, address: [u8; 4], to: &Host, frames: Vec<Vec<u8>>) {
 
 #[test]
 fn test_packets_are_validated_and_rate_limited() {
-    if !privileged("test_packets_are_validated_and_rate_limited") {
-        return;
-    }
     let (a, b, remote) = peered_hosts(false);
     eventually("a test passed", || a.status().self_test.reached == [remote]);
     let (ours, theirs) = ([192, 0, 2, 1], [192, 0, 2, 2]);

@@ -10,7 +10,7 @@ use membership::id::NodeId;
 use overlay::fact::Vtep;
 
 use crate::lab::{BPFFS, Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain};
 
 /// Runs a prober on a dedicated thread in a host's namespace until dropped.
@@ -132,23 +132,16 @@ fn check_path_state(ipv4: bool, ipv6: bool) {
 
 #[test]
 fn path_state_follows_link_state_over_ipv4() {
-    if privileged("path_state_follows_link_state_over_ipv4") {
-        check_path_state(true, false);
-    }
+    check_path_state(true, false);
 }
 
 #[test]
 fn path_state_follows_link_state_over_ipv6() {
-    if privileged("path_state_follows_link_state_over_ipv6") {
-        check_path_state(false, true);
-    }
+    check_path_state(false, true);
 }
 
 #[test]
 fn probes_discover_path_mtu() {
-    if !privileged("probes_discover_path_mtu") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     make_peers(&a, &b, &web, &far);
@@ -166,9 +159,6 @@ fn probes_discover_path_mtu() {
 
 #[test]
 fn probes_from_unknown_hosts_get_no_reply() {
-    if !privileged("probes_from_unknown_hosts_get_no_reply") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let mut probing = ProberThread::of(&a, &[&b]);
     probing.until_verdict(&b, PathVerdict::Down);
@@ -187,9 +177,6 @@ fn received(host: &Host) -> u64 {
 
 #[test]
 fn path_with_flows_is_probed_every_round() {
-    if !privileged("path_with_flows_is_probed_every_round") {
-        return;
-    }
     const ROUNDS: u64 = 30;
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));

@@ -7,7 +7,7 @@ use datapath::{PUNT_TAKE, PuntKey, PuntRule, Punted, Receiver};
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};
 
 use crate::lab::two_hosts;
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::wanted::{Workload, domain};
 
 /// The IP protocol number of UDP.
@@ -34,9 +34,6 @@ fn parse_udp(frame: &[u8]) -> (u16, Vec<u8>) {
 
 #[test]
 fn punt_rule_diverts_packets_until_its_owner_exits() {
-    if !privileged("punt_rule_diverts_packets_until_its_owner_exits") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [

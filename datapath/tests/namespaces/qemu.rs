@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use datapath::PortState;
 
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
 /// A QEMU process that owns a tap. Its VM is never started.
@@ -50,9 +50,6 @@ impl Drop for Qemu {
 
 #[test]
 fn tap_is_reattached_after_qemu_restart() {
-    if !privileged("tap_is_reattached_after_qemu_restart") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let db = Namespace::new("db");
     let workloads = [

@@ -7,7 +7,7 @@ use overlay::forwarding::Forwarding;
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{dropped, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain};
 
 /// Two workloads on the first host, one on the second.
@@ -53,23 +53,16 @@ fn workloads_reach_each_other(ipv4: bool, ipv6: bool) {
 
 #[test]
 fn workloads_reach_each_other_over_ipv4() {
-    if privileged("workloads_reach_each_other_over_ipv4") {
-        workloads_reach_each_other(true, false);
-    }
+    workloads_reach_each_other(true, false);
 }
 
 #[test]
 fn workloads_reach_each_other_over_ipv6() {
-    if privileged("workloads_reach_each_other_over_ipv6") {
-        workloads_reach_each_other(false, true);
-    }
+    workloads_reach_each_other(false, true);
 }
 
 #[test]
 fn domains_with_overlapping_addresses_are_isolated() {
-    if !privileged("domains_with_overlapping_addresses_are_isolated") {
-        return;
-    }
     let (a, b) = two_hosts(true, true);
     let (red_a, red_b) = (Namespace::new("reda"), Namespace::new("redb"));
     let (blue_a, blue_b) = (Namespace::new("bluea"), Namespace::new("blueb"));
@@ -96,9 +89,6 @@ fn domains_with_overlapping_addresses_are_isolated() {
 
 #[test]
 fn next_hop_is_resolved_and_follows_mac_change() {
-    if !privileged("next_hop_is_resolved_and_follows_mac_change") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [
@@ -123,9 +113,6 @@ fn next_hop_is_resolved_and_follows_mac_change() {
 
 #[test]
 fn tcp_crosses_hosts_without_syn_retransmission() {
-    if !privileged("tcp_crosses_hosts_without_syn_retransmission") {
-        return;
-    }
     const BYTES: usize = 32 << 20;
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
@@ -157,9 +144,6 @@ fn tcp_crosses_hosts_without_syn_retransmission() {
 
 #[test]
 fn default_deny_drops_and_counts() {
-    if !privileged("default_deny_drops_and_counts") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -180,9 +164,6 @@ fn default_deny_drops_and_counts() {
 
 #[test]
 fn tunnels_follow_underlay_address_and_mtu_changes() {
-    if !privileged("tunnels_follow_underlay_address_and_mtu_changes") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [

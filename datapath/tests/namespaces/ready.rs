@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use crate::lab::two_hosts;
-use crate::namespace::{Namespace, privileged};
+use crate::rig::namespace::Namespace;
 use crate::wanted::{Workload, domain};
 
 const ROUNDS: u8 = 50;
@@ -59,9 +59,6 @@ fn connects(from: &Namespace, to: &Namespace, address: &'static str) {
 
 #[test]
 fn first_syn_after_attach_is_answered() {
-    if !privileged("first_syn_after_attach_is_answered") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let far = Namespace::new("far");
     let peer = Workload::in_namespace("far", 3, &b, &far);

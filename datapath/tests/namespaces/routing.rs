@@ -8,7 +8,7 @@ use overlay::name::{Mac, NetworkName};
 use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, dropped, two_hosts};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label, rule};
 
 const NEAR: u32 = 100;
@@ -84,9 +84,6 @@ fn add_router(wanted: &mut Forwarding) {
 
 #[test]
 fn router_connects_two_networks() {
-    if !privileged("router_connects_two_networks") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let (web, db, app) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("app"));
     let near = [&Workload::in_namespace("web", 1, &a, &web)];
@@ -111,9 +108,6 @@ fn router_connects_two_networks() {
 
 #[test]
 fn default_routes_follow_the_router() {
-    if !privileged("default_routes_follow_the_router") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, own) = (Namespace::new("web"), Namespace::new("own"));
     let near = [
@@ -155,9 +149,6 @@ fn default_routes_follow_the_router() {
 
 #[test]
 fn rules_apply_immediately_and_count_audits() {
-    if !privileged("rules_apply_immediately_and_count_audits") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
@@ -212,9 +203,6 @@ fn rules_apply_immediately_and_count_audits() {
 
 #[test]
 fn removed_endpoints_are_unreachable_immediately() {
-    if !privileged("removed_endpoints_are_unreachable_immediately") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db, far) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("far"));
     let workloads = [
@@ -243,9 +231,6 @@ fn removed_endpoints_are_unreachable_immediately() {
 
 #[test]
 fn binding_check_reports_problems_without_side_effects() {
-    if !privileged("binding_check_reports_problems_without_side_effects") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     a.namespace.must("ip tuntap add dev tap0 mode tap");

@@ -11,7 +11,7 @@ use overlay::name::Mac;
 
 use crate::calls::{Counter, tracepoint};
 use crate::lab::{Host, two_hosts};
-use crate::namespace::{Namespace, privileged};
+use crate::rig::namespace::Namespace;
 use crate::wanted::{Workload, domain, label, vni};
 
 const STATIONS: u32 = 100_000;
@@ -128,9 +128,6 @@ fn resident() -> usize {
 /// Without batching, each map element would take at least one call.
 #[test]
 fn map_operations_are_batched() {
-    if !privileged("map_operations_are_batched") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let wanted = domain_with_stations(FEWER_STATIONS, &a, &b, &web);
@@ -162,9 +159,6 @@ fn map_operations_are_batched() {
 #[test]
 #[ignore = "prints times"]
 fn many_endpoints_and_many_ports() {
-    if !privileged("many_endpoints_and_many_ports") {
-        return;
-    }
     let (mut a, b) = two_hosts(true, false);
     let web = Namespace::new("web");
     let few = domain("red", 100, &[&Workload::in_namespace("web", 1, &a, &web)], &a, &[&b]);

@@ -10,7 +10,7 @@ use overlay::object::domain::DefaultPolicy;
 
 use crate::lab::{Host, two_hosts};
 use crate::load::{FLOWS, Load};
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
 
 /// The environment variable that passes the namespace names and node IDs to the child process.
@@ -42,12 +42,8 @@ fn stateful(host: &Host, other: &Host, web: &Namespace, far: &Namespace) -> Forw
     }
 }
 
-/// The daemon to be killed, run as a child process. Does nothing unless `TASK` is set.
-#[test]
-fn child_process_applies_and_waits() {
-    let Ok(task) = std::env::var(TASK) else {
-        return;
-    };
+/// The daemon to be killed, run as a child process.
+fn child_process(task: &str) -> ! {
     let mut words = task.split(' ');
     let mut word = || words.next().expect("an argument");
     let mut host = |number| {
@@ -71,7 +67,11 @@ fn start(a: &Host, b: &Host, web: &Namespace, far: &Namespace) -> Child {
         a.namespace.name, a.node, b.namespace.name, b.node, web.name, far.name
     );
     let mut child = Command::new(std::env::current_exe().expect("this program"))
-        .args(["--exact", "survival::child_process_applies_and_waits", "--nocapture"])
+        .args([
+            "--exact",
+            "survival::ten_thousand_flows_survive_kill_restart_and_upgrade",
+            "--nocapture",
+        ])
         .env(TASK, task)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -85,8 +85,8 @@ fn start(a: &Host, b: &Host, web: &Namespace, far: &Namespace) -> Child {
 
 #[test]
 fn ten_thousand_flows_survive_kill_restart_and_upgrade() {
-    if !privileged("ten_thousand_flows_survive_kill_restart_and_upgrade") {
-        return;
+    if let Ok(task) = std::env::var(TASK) {
+        child_process(&task);
     }
     let (mut a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));

@@ -4,8 +4,8 @@
 use datapath::{PathVerdict, UnderlayMtu};
 
 use crate::lab::Host;
-use crate::namespace::{Namespace, eventually, must, privileged};
 use crate::probes::ProberThread;
+use crate::rig::namespace::{Namespace, eventually, must};
 use crate::wanted::{Workload, domain};
 
 /// Two open hosts, connected by the links up0 and up1.
@@ -108,24 +108,17 @@ fn check_uplink_failover(v6: bool) {
 
 #[test]
 fn two_uplinks_over_ipv4_survive_the_loss_of_either() {
-    if privileged("two_uplinks_over_ipv4_survive_the_loss_of_either") {
-        check_uplink_failover(false);
-    }
+    check_uplink_failover(false);
 }
 
 #[test]
 fn two_uplinks_over_ipv6_survive_the_loss_of_either() {
-    if privileged("two_uplinks_over_ipv6_survive_the_loss_of_either") {
-        check_uplink_failover(true);
-    }
+    check_uplink_failover(true);
 }
 
 /// A host advertises the MTU of its outgoing uplinks, not of the interface that has its tunnel address.
 #[test]
 fn underlay_mtu_comes_from_the_uplinks() {
-    if !privileged("underlay_mtu_comes_from_the_uplinks") {
-        return;
-    }
     let (a, b) = two_hosts(false);
     let comes_to = |what: &str, mtu: UnderlayMtu| {
         let underlay_mtu = || a.with(|datapath| datapath.underlay_mtu().expect("bind"));
@@ -154,9 +147,6 @@ fn underlay_mtu_comes_from_the_uplinks() {
 /// Tunnel packets that arrive on an interface that is not an uplink are received through the tunnel device.
 #[test]
 fn tunnel_packets_are_accepted_on_non_uplink_interfaces() {
-    if !privileged("tunnel_packets_are_accepted_on_non_uplink_interfaces") {
-        return;
-    }
     let (a, b) = two_hosts(false);
     route(&a, 2, &["up1"]);
     route(&b, 1, &["up0"]);

@@ -10,7 +10,7 @@ use overlay::forwarding::{Action, Direction, Forwarding, Protocol};
 
 use crate::functions::{Object, load};
 use crate::lab::two_hosts;
-use crate::namespace::{Namespace, eventually, privileged};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
 
 /// Commands of bpf(2).
@@ -95,9 +95,6 @@ fn first_key(map: &MapData, next: &mut [u8]) -> bool {
 
 #[test]
 fn verify_repairs_modified_maps() {
-    if !privileged("verify_repairs_modified_maps") {
-        return;
-    }
     let (a, b) = two_hosts(true, false);
     let (web, far) = (Namespace::new("web"), Namespace::new("far"));
     let workloads = [

@@ -9,7 +9,7 @@ use overlay::name::{DomainName, Mac, Vni};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 
 use crate::lab::Host;
-use crate::namespace::Namespace;
+use crate::rig::namespace::Namespace;
 
 pub(crate) fn label(text: &str) -> DomainName {
     text.parse().expect("a label")

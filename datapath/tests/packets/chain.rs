@@ -128,7 +128,7 @@ fn reason(harness: &Harness, program: &str, frame: &[u8]) -> (Option<Reason>, u3
 
 #[test]
 fn functions_run_in_order_with_the_right_context() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     // Rust and C functions share the same ABI.
     let names = ["count", "count.o", "count", "count.o"];
     let mut counts = names.map(TestFunction::new);
@@ -206,7 +206,7 @@ fn functions_run_in_order_with_the_right_context() {
 
 #[test]
 fn drop_verdict_ends_the_chain() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (mut before, refuse, mut behind) = (
         TestFunction::new("count"),
         TestFunction::new("drop"),
@@ -249,7 +249,7 @@ fn return_values() -> Vec<(u64, u32)> {
 
 #[test]
 fn any_return_value_means_next_drop_or_failure() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (mut garbage, mut behind) = (TestFunction::new("garbage"), TestFunction::new("count"));
     // Delivery to a tap checks that the packet leaves with Fabric's mark, not the one that the function set.
     let (frame, arrives) = (udp4(&WEB, &VM), IN(RED).by_b(&udp4(&DB, &VM)));
@@ -297,7 +297,7 @@ fn any_return_value_means_next_drop_or_failure() {
 
 #[test]
 fn no_return_value_bypasses_policy() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (mut garbage, mut count) = (TestFunction::new("garbage"), TestFunction::new("count"));
     let chain = install_chain(&mut harness, 0, &[(&count, FUNCTION_OPEN), (&garbage, FUNCTION_OPEN)]);
     let (leaves, arrives) = (udp4(&WEB, &API), IN(DENIED).by_b(&udp4(&DB, &API)));
@@ -333,7 +333,7 @@ fn no_return_value_bypasses_policy() {
 
 #[test]
 fn missing_function_follows_its_fail_mode() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let pass = TestFunction::new("pass");
     let frame = udp4(&WEB, &API);
     // The last slot with a direct call, and the first without.
@@ -359,7 +359,7 @@ fn missing_function_follows_its_fail_mode() {
 
 #[test]
 fn missing_domain_entry_fails_closed() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let about = udp4(&DB, &WEB);
     harness.table(
         "from_underlay",
@@ -377,7 +377,7 @@ fn missing_domain_entry_fails_closed() {
 
 #[test]
 fn functions_do_not_see_other_domains_packets() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let mut count = TestFunction::new("count");
     let chain = install_chain(&mut harness, 0, &[(&count, 0)]);
     set_chains(&mut harness, RED_DOMAIN, datapath_common::DOMAIN_ALLOW, chain, chain);
@@ -395,7 +395,7 @@ fn functions_do_not_see_other_domains_packets() {
 
 #[test]
 fn flooded_frames_pass_each_hook_once() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let members = [&WEB, &API, &VM].map(fixtures::member);
     harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members);
     let (mut count, refuse) = (TestFunction::new("count"), TestFunction::new("drop"));
@@ -445,7 +445,7 @@ fn flooded_frames_pass_each_hook_once() {
 
 #[test]
 fn packet_hook_runs_once_on_fast_and_slow_path() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (mut flows, mut packets) = (TestFunction::new("count"), TestFunction::new("count"));
     let chain = (
         install_chain(&mut harness, 0, &[(&flows, 0)]),
@@ -506,7 +506,7 @@ fn packet_hook_runs_once_on_fast_and_slow_path() {
 
 #[test]
 fn each_slot_calls_its_own_function() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     let (pass, refuse) = (TestFunction::new("pass"), TestFunction::new("drop"));
     for run in (0..72).step_by(8) {

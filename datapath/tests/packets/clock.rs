@@ -11,7 +11,7 @@ use datapath_common::{Bucket, Connection, ConnectionKey, Flow, FlowKey, LimitKey
 use nix::time::{ClockId, clock_getres};
 
 use crate::harness::{CONTEXT_MARK, Harness, SK_BUFF_SIZE};
-use crate::namespace::Bpffs;
+use crate::rig::bpffs::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/clock.o"));
 const MAPS: [&str; 5] = ["CONNECTIONS", "HALF_OPEN", "CROWDED", "FLOWS", "LIMITS"];

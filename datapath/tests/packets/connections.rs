@@ -36,7 +36,7 @@ fn refused() -> Fate {
 
 #[test]
 fn reply_passes_without_rule_only_after_request() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[]);
     let (question, answer) = (
         udp4_ports(&WEB, &DB, (5000, 53), b"?"),
@@ -67,9 +67,7 @@ fn reply_passes_without_rule_only_after_request() {
 
 #[test]
 fn rule_changes_apply_to_open_connections() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     set_rules(&mut harness, &[ALLOW], &[ALLOW]);
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("allowed", frame.clone(), to_namespace(&frame))]);
@@ -119,9 +117,7 @@ fn rule_changes_apply_to_open_connections() {
 
 #[test]
 fn tcp_state_follows_handshake_close_and_reset() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     set_rules(&mut harness, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     for (what, reply, flags, state, permanent, fast) in [
@@ -177,7 +173,7 @@ fn tcp_state_follows_handshake_close_and_reset() {
 
 #[test]
 fn evicted_connection_restarts_from_opening() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let back = |flags| tunnelled(&tcp4_back(&DB, &WEB, flags));
     assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
@@ -191,7 +187,7 @@ fn evicted_connection_restarts_from_opening() {
 
 #[test]
 fn fin_of_uncounted_half_open_entry_takes_slow_path() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     harness.establish((mapped(WEB.v4), mapped(DB.v4)), (40_001, 80));
     let ack = tcp4_flags(&WEB, &DB, ACK);
@@ -217,9 +213,7 @@ fn fin_of_uncounted_half_open_entry_takes_slow_path() {
 
 #[test]
 fn dropped_fin_does_not_close_connection() {
-    let Some(mut harness) = with_router(Harness::on_devices()) else {
-        return;
-    };
+    let mut harness = with_router(Harness::on_devices());
     let app = APP.routed();
     let tuple = key(6, &WEB, &APP, (40_001, 80));
     let established = datapath_common::Connection {
@@ -245,7 +239,7 @@ fn dropped_fin_does_not_close_connection() {
 
 #[test]
 fn early_ack_does_not_block_handshake() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[]);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ack = tcp4_flags(&WEB, &DB, ACK);
@@ -272,7 +266,7 @@ fn early_ack_does_not_block_handshake() {
 
 #[test]
 fn unsolicited_resets_and_echo_replies_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let unrelated = dropped(Reason::Unrelated);
     harness.table(
         "from_endpoint",
@@ -303,7 +297,7 @@ fn unsolicited_resets_and_echo_replies_are_dropped() {
 
 #[test]
 fn echo_request_admits_reply_but_not_reverse_ping() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[]);
     assert!(is_forwarded(&harness, "a ping", &echo4(&WEB, &DB, 8, 7)));
     let reply = echo4(&DB, &WEB, 0, 7);
@@ -321,7 +315,7 @@ fn echo_request_admits_reply_but_not_reverse_ping() {
 
 #[test]
 fn related_icmp_errors_pass_without_rule() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[]);
     let sent = udp4(&WEB, &DB);
     let error = icmp_error(&sent, None, (3, 3), 0);

@@ -21,13 +21,13 @@ use aya::programs::tc::{SchedClassifier, SchedClassifierLink, TcAttachType, qdis
 use datapath_common::{Flow, FlowKey, Trace};
 use nix::libc;
 
-use crate::capture::Capture;
 use crate::fate::{Drops, Fate, PASSED, REDIRECTED};
 use crate::fixtures::{self, API, VM, WEB};
 use crate::harness::{Harness, NO_TRACE};
 use crate::linear::Linear;
-use crate::namespace::{Namespace, ip};
-use crate::tap::Tap;
+use crate::rig::capture::Capture;
+use crate::rig::namespace::{Namespace, must};
+use crate::rig::tap::Tap;
 
 /// Larger than any test frame, so that only the eBPF programs enforce sizes.
 const MTU: &str = "9000";
@@ -100,14 +100,14 @@ impl Drop for Devices {
     fn drop(&mut self) {
         // A clsact filter must be detached from within its interface's namespace.
         let links = std::mem::take(&mut self.links);
-        self.host.run(move || drop(links));
+        self.host.enter(move || drop(links));
     }
 }
 
 impl Devices {
     /// Creates the interfaces and attaches the loaded object's stubs.
     pub(crate) fn attached(ebpf: &mut Ebpf) -> Self {
-        let (host, outside) = (Namespace::new("host"), Namespace::new("outside"));
+        let (host, outside) = (Namespace::without_dad("host"), Namespace::without_dad("outside"));
         for (namespace, which) in [
             (&host, "all"),
             (&host, "default"),
@@ -117,33 +117,19 @@ impl Devices {
             namespace.sysctl(&format!("net/ipv6/conf/{which}/disable_ipv6"), "1");
         }
         for (name, ..) in VETHS {
-            ip(&[
-                "link",
-                "add",
-                name,
-                "mtu",
-                MTU,
-                "netns",
-                &host.name,
-                "type",
-                "veth",
-                "peer",
-                "name",
-                name,
-                "mtu",
-                MTU,
-                "netns",
-                &outside.name,
-            ]);
+            must(&format!(
+                "ip link add {name} mtu {MTU} netns {} type veth peer name {name} mtu {MTU} netns {}",
+                host.name, outside.name
+            ));
             for namespace in [&host, &outside] {
-                namespace.ip(&["link", "set", name, "up"]);
+                namespace.must(&format!("ip link set {name} up"));
             }
         }
-        let taps = TAPS.map(|name| (name, host.run(|| Tap::open(name, true))));
+        let taps = TAPS.map(|name| (name, host.enter(|| Tap::open(name, true))));
         for name in TAPS {
             // GRO would pull the headers into the linear part.
             host.offload(name, &["gro", "off"]);
-            host.ip(&["link", "set", name, "mtu", MTU, "up"]);
+            host.must(&format!("ip link set {name} mtu {MTU} up"));
         }
         for name in VETHS.map(|(name, ..)| name).iter().chain(&TAPS) {
             host.wait_until_up(name);
@@ -155,18 +141,18 @@ impl Devices {
                 ETHER_TYPES.map(|protocol| {
                     (
                         tap,
-                        host.run(|| Capture::for_ether_type(name, protocol as u16).expect("open a packet socket")),
+                        host.enter(|| Capture::for_ether_type(name, protocol as u16).expect("open a packet socket")),
                     )
                 })
             });
         let mut links = links(ebpf, &host);
         let mut linear = Linear::loaded();
-        links.extend(TAPS.map(|name| host.run(|| linear.attach(name))));
+        links.extend(TAPS.map(|name| host.enter(|| linear.attach(name))));
         Self {
             veths: VETHS
                 .iter()
                 .map(|(name, ..)| {
-                    let end = outside.run(|| Capture::start(name).expect("open a packet socket"));
+                    let end = outside.enter(|| Capture::start(name).expect("open a packet socket"));
                     (host.ifindex(name), end)
                 })
                 .collect(),
@@ -422,7 +408,7 @@ fn links(ebpf: &mut Ebpf, host: &Namespace) -> Vec<SchedClassifierLink> {
             .expect("exists")
             .try_into()
             .expect("a classifier");
-        host.run(|| {
+        host.enter(|| {
             // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             let link = program.attach(interface, side).and_then(|link| program.take_link(link));

@@ -71,22 +71,20 @@ fn over(harness: &Harness, outer: impl Fn(Tunnel, &[u8]) -> Vec<u8>) {
 
 #[test]
 fn encapsulates_over_ipv4() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     over(&harness, |tunnel, inner| tunnel.over4(HERE_V4, HOST_B_V4, inner));
 }
 
 #[test]
 fn encapsulates_over_ipv6() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.peer(HOST_B, peer_b6());
     over(&harness, |tunnel, inner| tunnel.over6(HERE_V6, HOST_B_V6, inner));
 }
 
 #[test]
 fn short_ipv4_frames_are_padded_in_ipv6() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let short = udp4_ports(&WEB, &DB, (1, 2), b"x");
     let over4 = sent(&harness, "over IPv4", &short);
     assert_eq!(
@@ -106,7 +104,7 @@ fn short_ipv4_frames_are_padded_in_ipv6() {
 
 #[test]
 fn unresolved_next_hop_is_left_to_the_kernel() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let inner = udp6(&WEB, &DB);
     let link = ([0; 6], [0; 6]);
     harness.peer(HOST_B, Peer { flags: 0, ..peer_b4() });
@@ -133,7 +131,7 @@ fn unresolved_next_hop_is_left_to_the_kernel() {
 
 #[test]
 fn source_port_and_flow_label_are_per_flow() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.peer(HOST_B, peer_b6());
     let flows = |of: &dyn Fn(u16) -> Vec<u8>| -> (BTreeSet<u16>, BTreeSet<u32>) {
         let all: Vec<_> = (0..64).map(|flow| sent(&harness, "a flow", &of(1000 + flow))).collect();
@@ -154,7 +152,7 @@ fn source_port_and_flow_label_are_per_flow() {
 
 #[test]
 fn fragments_share_one_source_port() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let whole = udp4_ports(&WEB, &DB, (4000, 53), &[7; 64]);
     let mut first = whole.clone();
     first[20] = 0x20;
@@ -166,7 +164,7 @@ fn fragments_share_one_source_port() {
 
 #[test]
 fn path_mtu_is_enforced() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let inner = |length: u32| udp4_ports(&WEB, &DB, (1, 2), &vec![7; length as usize - 28]);
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
         harness.peer(HOST_B, Peer { mtu: 1400, ..peer });
@@ -200,7 +198,7 @@ fn path_mtu_is_enforced() {
 
 #[test]
 fn kernel_encapsulation_failure_is_counted() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     // `BPF_PROG_TEST_RUN` creates GSO packets without a GSO type, which the kernel refuses to encapsulate.
     let context = Context {
         segment: 1000,

@@ -35,9 +35,7 @@ fn opened(harness: &Harness, frames: &[Vec<u8>]) {
 
 #[test]
 fn local_workload_sends_errors_only_about_own_connections() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let behind = WEB.with([172, 16, 1, 1], WEB.v6);
     let owner = Neighbour { mac: WEB.mac, flags: 0 };
     harness.prefix(RED, 4, mapped([172, 16, 0, 0]), 96 + 16, owner);
@@ -71,9 +69,7 @@ fn local_workload_sends_errors_only_about_own_connections() {
 
 #[test]
 fn peer_cannot_send_errors_about_other_connections() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let outside = DB.with([192, 0, 2, 200], DB.v6);
     let near = [udp4(&WEB, &API), udp6(&WEB, &API), udp4(&WEB, &UNREACHABLE)];
     let far = [udp4(&WEB, &DB), udp6(&WEB, &DB), udp4(&WEB, &outside)];
@@ -112,9 +108,7 @@ fn peer_cannot_send_errors_about_other_connections() {
 
 #[test]
 fn icmp_errors_are_rate_limited_per_sender() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let (inward, outward) = (udp4(&DB, &WEB), udp4(&WEB, &DB));
     opened(&harness, std::slice::from_ref(&inward));
     assert!(is_forwarded(&harness, "the other way", &outward));

@@ -18,7 +18,7 @@ use crate::rules::{ALLOW, DENY, set_rules};
 
 #[test]
 fn flooding_applies_egress_and_ingress_rules() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let set = [
         member(&WEB),
         datapath_common::FloodTarget {
@@ -104,7 +104,7 @@ fn flooding_applies_egress_and_ingress_rules() {
 
 #[test]
 fn broadcast_storm_is_rate_limited() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     enable_flooding(&mut harness);
     harness.exhaust(WEB.endpoint, LIMIT_BROADCAST);
     let unknown = arp(
@@ -151,7 +151,7 @@ fn broadcast_storm_is_rate_limited() {
 
 #[test]
 fn tunnelled_bum_frames_reach_only_local_workloads() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let all_here = Outcome::Copies(0b111);
     for (what, frame) in [
         ("IPv4", udp4(&DB, &MDNS)),

@@ -29,11 +29,11 @@ pub(crate) fn members() -> [datapath_common::FloodTarget; 5] {
     ]
 }
 
-pub(crate) fn flood_harness() -> Option<Harness> {
-    let mut harness = Harness::new()?;
+pub(crate) fn flood_harness() -> Harness {
+    let mut harness = Harness::new();
     harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members()[..4]);
     harness.set_flood_targets(DENIED, fixtures::segment(DENIED_DOMAIN), &members()[..4]);
-    Some(harness)
+    harness
 }
 
 pub(crate) fn enable_flooding(harness: &mut Harness) {
@@ -138,7 +138,7 @@ pub(crate) fn decapsulate_for_b(packet: &[u8]) -> &[u8] {
 
 #[test]
 fn bum_frames_reach_all_other_members() {
-    let Some(harness) = flood_harness() else { return };
+    let harness = flood_harness();
     for (what, frame) in [
         ("broadcast", udp4(&WEB, &ALL_WORKLOADS)),
         ("a subnet's broadcast", udp4(&WEB, &SUBNET)),
@@ -162,7 +162,7 @@ fn bum_frames_reach_all_other_members() {
 
 #[test]
 fn flooded_copies_are_unmodified() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members());
     harness.peer(HOST_C, peer_b6());
     let sniffer = Sniffer::new();
@@ -189,7 +189,7 @@ fn flooded_copies_are_unmodified() {
 
 #[test]
 fn flooding_reaches_ipv4_and_ipv6_peers() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &members());
     let (outcome, _, drops) = send(&harness, "from_endpoint", "one without a route", &udp4(&WEB, &MDNS));
     assert_eq!(
@@ -231,7 +231,7 @@ fn flooding_reaches_ipv4_and_ipv6_peers() {
 
 #[test]
 fn invalid_or_undeliverable_bum_frames_are_dropped() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let source = Workload { v4: MDNS.v4, ..WEB };
     let asked = udp4_ports(&DB, &WEB, (53, 40_000), b"!");
     let error = icmp_error(&asked, Some(mapped(WEB.v4)), (3, 3), 0);

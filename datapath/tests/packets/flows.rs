@@ -11,7 +11,7 @@ const IN: fn(u32) -> Tunnel = Tunnel::inbound;
 
 #[test]
 fn second_local_packet_takes_fast_path() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     for ends in [(mapped(WEB.v4), mapped(API.v4)), (WEB.v6, API.v6)] {
         harness.establish(ends, (40_001, 80));
     }
@@ -49,7 +49,7 @@ fn second_local_packet_takes_fast_path() {
 
 #[test]
 fn second_packet_from_tunnel_takes_fast_path() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let ecn = |ecn| ip4(&DB, &API, 17, ecn, &udp4(&DB, &API)[34..]);
     harness.table_cached(
         "from_underlay",
@@ -86,9 +86,7 @@ fn second_packet_from_tunnel_takes_fast_path() {
 
 #[test]
 fn second_packet_into_tunnel_takes_fast_path() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     for (what, peer, overhead) in [("over IPv4", peer_b4(), 50), ("over IPv6", peer_b6(), 70)] {
         harness.clear_flows();
         harness.peer(fixtures::HOST_B, peer);
@@ -118,9 +116,7 @@ fn second_packet_into_tunnel_takes_fast_path() {
 
 #[test]
 fn special_and_dropped_packets_are_not_cached() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let mut first = udp4_ports(&WEB, &API, (9, 9), &[7; 64]);
     first[20] = 0x20;
     let mut options = ip4(&WEB, &API, 47, 0, &[1; 12]);
@@ -179,7 +175,7 @@ fn special_and_dropped_packets_are_not_cached() {
 
 #[test]
 fn generation_bump_invalidates_flow() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (out, inward) = (udp4(&WEB, &API), IN(RED).by_b(&udp4(&DB, &API)));
     let red = |workload: Workload| slot::station(RED, workload.mac);
     for (program, frame, source) in [("from_endpoint", &out, red(WEB)), ("from_underlay", &inward, red(DB))] {
@@ -206,7 +202,7 @@ fn generation_bump_invalidates_flow() {
 
 #[test]
 fn similar_packet_does_not_match_cached_flow() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let other = |workload: Workload| Workload {
@@ -274,7 +270,7 @@ fn similar_packet_does_not_match_cached_flow() {
 
 #[test]
 fn fast_path_enforces_mtu() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
     harness.table_cached(
         "from_endpoint",
@@ -295,7 +291,7 @@ fn fast_path_enforces_mtu() {
 
 #[test]
 fn cached_flow_refreshes_its_connection_and_ends_with_it() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let tuple = ConnectionKey {
@@ -341,7 +337,7 @@ fn cached_flow_refreshes_its_connection_and_ends_with_it() {
 
 #[test]
 fn only_cached_flows_pass_without_slow_path() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     harness.clear_slot(datapath_common::SLOT_SLOW_ENDPOINT);
@@ -365,7 +361,7 @@ fn only_cached_flows_pass_without_slow_path() {
 
 #[test]
 fn cached_flow_follows_moved_fdb_entry() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("the flow", frame.clone(), to_namespace(&frame))]);
     let key = StationKey {

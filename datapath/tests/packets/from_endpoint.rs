@@ -12,7 +12,7 @@ use crate::harness::{Context, Harness};
 
 #[test]
 fn packets_reach_local_workloads() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let own_link_local = Workload {
         v6: link_local(WEB.mac),
         ..WEB
@@ -52,9 +52,7 @@ fn packets_reach_local_workloads() {
 
 #[test]
 fn addresses_are_resolved_per_segment() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.station(BLUE, WEB);
     harness.port(Some(fixtures::port(BLUE, BLUE_DOMAIN)));
     let nowhere = |reason| Fate::Dropped(reason, BLUE_DOMAIN, WEB.endpoint);
@@ -77,7 +75,7 @@ fn addresses_are_resolved_per_segment() {
 
 #[test]
 fn spoofed_sources_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let rows = |what, from: Workload, reason| {
         vec![
             (what, udp4(&from, &API), dropped(reason)),
@@ -165,9 +163,7 @@ fn spoofed_sources_are_dropped() {
 
 #[test]
 fn invalid_destinations_are_dropped() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let host = Workload { mac: HOST_SIDE, ..API };
     let all = Workload {
         mac: BROADCAST,
@@ -251,9 +247,7 @@ fn invalid_destinations_are_dropped() {
 
 #[test]
 fn default_deny_and_missing_entries_drop_packets() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.port(Some(fixtures::port(DENIED, DENIED_DOMAIN)));
     let denied = |reason| Fate::Dropped(reason, DENIED_DOMAIN, WEB.endpoint);
     harness.table(
@@ -287,9 +281,7 @@ fn default_deny_and_missing_entries_drop_packets() {
 
 #[test]
 fn segment_mtu_is_enforced() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let sized = |length: u32| udp4_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 28]);
     let too_big = |frame: &[u8]| too_big(frame, MTU);
     let sized6 = |length: u32| udp6_ports(&WEB, &API, (1, 2), &vec![7; length as usize - 48]);
@@ -336,7 +328,7 @@ fn segment_mtu_is_enforced() {
 
 #[test]
 fn malformed_headers_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let broken = |frame: Vec<u8>, offset: usize, value: u8| {
         let mut frame = frame;
         frame[offset] = value;

@@ -25,7 +25,7 @@ fn unattributed(reason: Reason) -> Fate {
 
 #[test]
 fn tunnel_packets_reach_local_workloads() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let families = [
         (
             "IPv4",
@@ -60,9 +60,7 @@ fn tunnel_packets_reach_local_workloads() {
 
 #[test]
 fn mixed_ip_versions_work_without_decap_l3() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.settings(Settings {
         kernel: 0,
         ..fixtures::settings()
@@ -96,9 +94,7 @@ fn mixed_ip_versions_work_without_decap_l3() {
 
 #[test]
 fn non_tunnel_traffic_passes_to_the_host() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let inner = udp4(&DB, &API);
     let host_b = Workload {
         v4: fixtures::HOST_B_V4,
@@ -186,7 +182,7 @@ fn non_tunnel_traffic_passes_to_the_host() {
 
 #[test]
 fn invalid_outer_headers_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let inner = udp4(&DB, &API);
     let mut short = IN(RED).by_b(&inner);
     short[39] = 12;
@@ -242,7 +238,7 @@ fn invalid_outer_headers_are_dropped() {
 
 #[test]
 fn invalid_inner_frames_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let unassigned_source = Workload {
         mac: DB.mac,
         ..UNASSIGNED
@@ -374,7 +370,7 @@ fn invalid_inner_frames_are_dropped() {
 
 #[test]
 fn outer_ecn_is_copied_to_inner_header() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let payload = udp4(&DB, &API)[34..].to_vec();
     let four = |ecn| ip4(&DB, &API, 17, ecn, &payload);
     let six = |ecn| ip6(&DB, &API, 17, ecn, &payload);
@@ -409,9 +405,7 @@ fn outer_ecn_is_copied_to_inner_header() {
 
 #[test]
 fn removed_vtep_address_is_rejected() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.remove_vtep(datapath_common::mapped(fixtures::HOST_B_V4));
     let inner = udp4(&DB, &API);
     harness.table(

@@ -11,15 +11,14 @@ use crate::harness::{Context, Harness, peer_b6};
 use crate::outer::with_valid_checksum;
 
 /// Switches red to Geneve.
-fn geneve_harness(of: Option<Harness>) -> Option<Harness> {
-    let mut harness = of?;
+fn geneve_harness(mut harness: Harness) -> Harness {
     let segment = Segment {
         flags: SEGMENT_GENEVE,
         ..fixtures::segment(RED_DOMAIN)
     };
     harness.segment(RED, segment);
     harness.bump_generation(slot::domain(RED_DOMAIN));
-    Some(harness)
+    harness
 }
 
 const HEADER: [u8; 4] = [0, 0, 0x65, 0x58];
@@ -41,9 +40,7 @@ fn with_options(bytes: usize) -> [u8; 4] {
 
 #[test]
 fn encapsulates_without_options() {
-    let Some(mut harness) = geneve_harness(Harness::new()) else {
-        return;
-    };
+    let mut harness = geneve_harness(Harness::new());
     for (what, frame) in [("IPv4", udp4(&WEB, &DB)), ("IPv6", udp6(&WEB, &DB))] {
         for fast in [0, 1] {
             let outcome = harness.fate("from_endpoint", what, &frame, Context::default());
@@ -84,9 +81,7 @@ fn encapsulates_without_options() {
 
 #[test]
 fn decapsulates_and_skips_non_critical_options() {
-    let Some(harness) = geneve_harness(Harness::on_devices()) else {
-        return;
-    };
+    let harness = geneve_harness(Harness::on_devices());
     let (four, six) = (udp4(&DB, &API), udp6(&DB, &API));
     harness.table_cached(
         "from_underlay",
@@ -138,9 +133,7 @@ fn decapsulates_and_skips_non_critical_options() {
 
 #[test]
 fn invalid_headers_are_dropped() {
-    let Some(harness) = geneve_harness(Harness::on_devices()) else {
-        return;
-    };
+    let harness = geneve_harness(Harness::on_devices());
     let inner = udp4(&DB, &API);
     let refused =
         |what, reason, header, options: &[u8]| (what, geneve(header, options, &inner), Fate::Dropped(reason, 0, 0));
@@ -190,9 +183,7 @@ fn invalid_headers_are_dropped() {
 
 #[test]
 fn segment_accepts_only_its_own_encapsulation() {
-    let Some(mut harness) = geneve_harness(Harness::on_devices()) else {
-        return;
-    };
+    let mut harness = geneve_harness(Harness::on_devices());
     let inner = udp4(&DB, &API);
     let unknown_vni = Fate::Dropped(Reason::UnknownVni, 0, 0);
     let (vxlan, geneve) = (Tunnel::inbound(RED).by_b(&inner), geneve(HEADER, &[], &inner));
@@ -218,9 +209,7 @@ fn shortened(packet: &[u8], length: usize) -> Vec<u8> {
 
 #[test]
 fn truncated_packets_are_never_forwarded() {
-    let Some(harness) = geneve_harness(Harness::new()) else {
-        return;
-    };
+    let harness = geneve_harness(Harness::new());
     let inner = udp4(&DB, &API);
     let frame = geneve(with_options(8), &[1, 2, 3, 1, 9, 9, 9, 9], &inner);
     for length in 34..frame.len() {

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::{LazyLock, Mutex};
+use std::sync::Mutex;
 use std::thread;
 
 use aya::maps::lpm_trie::LpmTrie;
@@ -22,6 +22,7 @@ use datapath_common::{
 use crate::devices::Devices;
 use crate::fate::Drops;
 use crate::fixtures::{self, Workload};
+use crate::rig::{kernel_is_at_least, require_root};
 
 /// The loaded programs and their maps.
 pub(crate) struct Harness {
@@ -78,38 +79,9 @@ pub(crate) const SK_BUFF_SIZE: usize = 192;
 pub(crate) const CONTEXT_MARK: usize = 8;
 const CONTEXT_SEGMENT: usize = 176;
 
-static CAN_LOAD: LazyLock<bool> = LazyLock::new(|| can_load().is_ok());
-
-/// Returns whether packet tests can run. If not, prints SKIPPED, or panics if privileged tests are required.
-pub(crate) fn privileged() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    let must = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]
-        .iter()
-        .any(|name| std::env::var_os(name).is_some());
-    let able = root && *CAN_LOAD;
-    assert!(able || !must, "packet tests need root and BPF");
-    if !able {
-        eprintln!("SKIPPED: packet tests need root and BPF");
-    }
-    able
-}
-
-/// Checks that BPF is available by loading the smallest program.
-fn can_load() -> Result<(), Box<dyn std::error::Error>> {
-    let mut ebpf = EbpfLoader::new().load(OBJECT)?;
-    let program: &mut SchedClassifier = ebpf
-        .program_mut("stub_from_underlay")
-        .ok_or("no such program")?
-        .try_into()?;
-    Ok(object::load(program)?)
-}
-
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
 pub(crate) fn supports_decap_l3() -> bool {
-    let name = nix::sys::utsname::uname().expect("uname cannot fail");
-    let release = name.release().to_string_lossy().into_owned();
-    let mut numbers = release.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (6, 3)
+    kernel_is_at_least((6, 3))
 }
 
 /// Reduced sizes for maps that tests iterate often, since iteration time grows with a map's capacity.
@@ -141,6 +113,7 @@ const SMALL: [(&str, u32); 23] = [
 
 /// Loads all programs, overriding the given maps' sizes.
 fn loaded(sizes: &[(&'static str, u32)]) -> (Ebpf, TraceMap) {
+    require_root();
     let mut loader = EbpfLoader::new();
     for (map, size) in sizes {
         loader.map_max_entries(map, *size);
@@ -217,11 +190,8 @@ impl Harness {
         }
     }
 
-    /// Returns a harness with all programs loaded and the fixtures in its maps, or `None` without privileges.
-    pub(crate) fn new() -> Option<Self> {
-        if !privileged() {
-            return None;
-        }
+    /// Returns a harness with all programs loaded and the fixtures in its maps.
+    pub(crate) fn new() -> Self {
         let idle = IDLE.lock().expect("lock poisoned").pop();
         let (ebpf, trace) = idle.unwrap_or_else(|| loaded(&[]));
         let mut harness = Self {
@@ -231,14 +201,11 @@ impl Harness {
             devices: None,
         };
         harness.fill();
-        Some(harness)
+        harness
     }
 
     /// Like [`Harness::new`], with the given map sizes.
-    pub(crate) fn sized(sizes: &[(&'static str, u32)]) -> Option<Self> {
-        if !privileged() {
-            return None;
-        }
+    pub(crate) fn sized(sizes: &[(&'static str, u32)]) -> Self {
         let (ebpf, trace) = loaded(sizes);
         let mut harness = Self {
             ebpf: Some(ebpf),
@@ -247,27 +214,24 @@ impl Harness {
             devices: None,
         };
         harness.fill();
-        Some(harness)
+        harness
     }
 
     /// Like [`Harness::new`], but also runs every packet table over real interfaces. `FABRIC_NO_DEVICES` disables
     /// those, because they dominate the run time in an emulated guest.
-    pub(crate) fn on_devices() -> Option<Self> {
-        let mut harness = Self::new()?;
+    pub(crate) fn on_devices() -> Self {
+        let mut harness = Self::new();
         if std::env::var_os("FABRIC_NO_DEVICES").is_some() {
-            return Some(harness);
+            return harness;
         }
         harness.devices = Some(Devices::attached(harness.ebpf_mut()));
         harness.clear();
         harness.fill();
-        Some(harness)
+        harness
     }
 
     /// Returns a harness with all programs in their slots and empty maps, some of reduced size.
-    pub(crate) fn small() -> Option<Self> {
-        if !privileged() {
-            return None;
-        }
+    pub(crate) fn small() -> Self {
         let (ebpf, trace) = loaded(&SMALL);
         let mut harness = Self {
             ebpf: Some(ebpf),
@@ -278,7 +242,7 @@ impl Harness {
         for (slot, program) in SLOT_PROGRAMS {
             harness.slot(slot, program);
         }
-        Some(harness)
+        harness
     }
 
     /// The `KERNEL_*` flags for the running kernel, with tracing enabled.

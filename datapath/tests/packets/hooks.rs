@@ -9,7 +9,7 @@ use crate::harness::{Context, Harness};
 
 #[test]
 fn stub_without_program_drops_only_workload_packets() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     for slot in [SLOT_FROM_ENDPOINT, SLOT_TO_ENDPOINT, SLOT_FROM_UNDERLAY] {
         harness.clear_slot(slot);
     }
@@ -34,7 +34,7 @@ fn stub_without_program_drops_only_workload_packets() {
 
 #[test]
 fn stub_calls_its_program() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let frame = udp4(&WEB, &API);
     harness.table(
         "stub_from_endpoint",
@@ -54,7 +54,7 @@ fn stub_calls_its_program() {
 
 #[test]
 fn only_marked_packets_reach_a_workload() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&API, &WEB);
     let marked = |mark| Context {
         mark,

@@ -104,16 +104,16 @@ struct Host {
 
 impl Host {
     /// Creates a host whose map sizes are divided by `share`.
-    fn new(share: u32) -> Option<Self> {
+    fn new(share: u32) -> Self {
         let sizes = TABLES.map(|(name, entries)| (name, entries / share));
-        let mut bench = Harness::sized(&sizes)?;
+        let mut bench = Harness::sized(&sizes);
         set_rules(&mut bench, &[ALLOW], &[]);
         let openers: Vec<Workload> = (0..CLIENTS).map(opener).collect();
         for opener in &openers {
             bench.station(RED, *opener);
         }
         let inward = |opener| Tunnel::inbound(RED).by_b(&tcp4_back(&DB, opener, ACK));
-        Some(Self {
+        Self {
             clock: Clock::of(&bench),
             harness: bench,
             out: openers.iter().map(|opener| tcp4_flags(opener, &DB, ACK)).collect(),
@@ -121,7 +121,7 @@ impl Host {
             port: None,
             begun: [0; CLIENTS as usize],
             packets: 0,
-        })
+        }
     }
 
     /// Allocates a client's next connection without sending anything.
@@ -262,7 +262,7 @@ fn an_hour_without_daemon_drops_no_connection() {
     } else {
         SCALE_DIVISOR
     };
-    let Some(mut host) = Host::new(share) else { return };
+    let mut host = Host::new(share);
     let mut traffic = Traffic::default();
     let mut owed = 0;
     for step in 0..HOUR / STEP {

@@ -6,18 +6,13 @@
 //! tables of `from_endpoint`, `from_underlay`, `geneve` and `encapsulation` therefore also run over real interfaces
 //! (`devices.rs`), and the wire tests cover the rest.
 //!
-//! Needs root. Without it each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! Needs root.
 
 #![expect(clippy::unwrap_used, reason = "a test panics where it fails")]
 
-#[path = "../wire/capture.rs"]
-#[expect(dead_code, reason = "the wire tests use all of it")]
-mod capture;
-#[path = "../wire/namespace.rs"]
-#[expect(dead_code, reason = "the wire tests use all of it")]
-mod namespace;
-#[path = "../wire/tap.rs"]
-mod tap;
+#[path = "../rig/mod.rs"]
+#[expect(dead_code, reason = "each suite uses a part of it")]
+mod rig;
 
 mod clock;
 mod devices;

@@ -51,7 +51,7 @@ fn open_and_close(harness: &Harness, port: u16) {
 
 #[test]
 fn later_connections_skip_the_pipeline_until_the_policy_changes() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[]);
     open_and_close(&harness, 40_000);
     harness.clear_slot(SLOT_FORWARD);
@@ -67,7 +67,7 @@ fn later_connections_skip_the_pipeline_until_the_policy_changes() {
 
 #[test]
 fn audit_rules_count_every_connection() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[AUDIT, ALLOW], &[]);
     for port in 40_000..40_005 {
         assert_eq!(send(&harness, port, false, SYN), None);
@@ -77,7 +77,7 @@ fn audit_rules_count_every_connection() {
 
 #[test]
 fn new_load_balancer_takes_the_next_connection() {
-    let Some(mut harness) = Harness::sized(&[]) else { return };
+    let mut harness = Harness::sized(&[]);
     let segment = fixtures::segment(RED_DOMAIN);
     let flags = segment.flags | SEGMENT_NAT;
     harness.segment(RED, Segment { flags, ..segment });

@@ -30,7 +30,7 @@ fn is_at(owner: &Workload, requester: [u8; 4]) -> Fate {
 
 #[test]
 fn arp_requests_are_answered_locally() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let padded = [who_has(DB.v4), vec![0; 18]].concat();
     let Fate::Redirected(answer, mark) = is_at(&DB, WEB.v4) else {
         unreachable!()
@@ -52,7 +52,7 @@ fn arp_requests_are_answered_locally() {
 
 #[test]
 fn unknown_or_invalid_arp_is_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let from_web = (WEB.mac, BROADCAST);
     let mut exotic = who_has(DB.v4);
     exotic[14 + 1] = 6;
@@ -121,7 +121,7 @@ fn unknown_or_invalid_arp_is_dropped() {
 
 #[test]
 fn neighbour_solicitations_are_answered_locally() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let answer = |owner: &Workload, target, source| to_host_side(&advertisement(owner, target, &WEB, source));
     let unicast = icmp6((WEB.mac, DB.mac), (WEB.v6, DB.v6), 135, &neighbour(0, DB.v6, &[]));
     let nonce = [14, 1, 1, 2, 3, 4, 5, 6];
@@ -164,9 +164,7 @@ fn neighbour_solicitations_are_answered_locally() {
 
 #[test]
 fn unknown_or_invalid_nd_is_dropped() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let link = (WEB.mac, API.mac);
     let ip = (WEB.v6, API.v6);
     let advertise = |target| icmp6(link, ip, 136, &neighbour(0x20, target, &[&link_option(2, WEB.mac)]));
@@ -254,7 +252,7 @@ fn unknown_or_invalid_nd_is_dropped() {
 
 #[test]
 fn router_advertisements_and_lldp_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let advertisement = icmp6(
         (WEB.mac, fixtures::ALL_NODES_MAC),
         (link_local(WEB.mac), fixtures::ALL_NODES),

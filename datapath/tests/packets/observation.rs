@@ -17,7 +17,7 @@ fn send(harness: &Harness, frame: &[u8]) {
 /// The previous packet on the CPU may belong to another domain.
 #[test]
 fn unparsed_frame_is_not_sampled_with_earlier_tuple() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.clear_map::<SampleKey, Sample>("DROP_SAMPLES");
     let (mut spoofed, mut not_ip) = (udp4(&WEB, &API), udp4(&WEB, &API));
     spoofed[26] ^= 1;
@@ -31,13 +31,13 @@ fn unparsed_frame_is_not_sampled_with_earlier_tuple() {
 }
 
 /// A harness that logs flows to a ring of about 20 events.
-fn logging_harness() -> Option<Harness> {
-    let mut harness = Harness::sized(&[("FLOW_EVENTS", 4096)])?;
+fn logging_harness() -> Harness {
+    let mut harness = Harness::sized(&[("FLOW_EVENTS", 4096)]);
     let mut map = Array::<_, Settings>::try_from(harness.map("SETTINGS")).expect("an array");
     let settings = map.get(&0, 0).expect("settings");
     let kernel = settings.kernel | OBSERVE_FLOWS;
     map.set(0, Settings { kernel, ..settings }, 0).expect("written");
-    Some(harness)
+    harness
 }
 
 fn open_100_flows_twice(harness: &Harness) {
@@ -59,7 +59,7 @@ fn drain_events(harness: &mut Harness) -> (Vec<usize>, usize) {
 
 #[test]
 fn every_event_is_buffered_or_counted_as_lost() {
-    let Some(mut harness) = logging_harness() else { return };
+    let mut harness = logging_harness();
     open_100_flows_twice(&harness);
     let (buffered, lost) = drain_events(&mut harness);
     assert!(lost > 0 && buffered.iter().sum::<usize>() > 3072, "{buffered:?}");
@@ -68,7 +68,7 @@ fn every_event_is_buffered_or_counted_as_lost() {
 
 #[test]
 fn domain_above_its_rate_leaves_half_of_the_ring() {
-    let Some(mut harness) = logging_harness() else { return };
+    let mut harness = logging_harness();
     harness.exhaust(RED_DOMAIN, LIMIT_EVENTS);
     open_100_flows_twice(&harness);
     let (buffered, lost) = drain_events(&mut harness);

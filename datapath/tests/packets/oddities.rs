@@ -24,7 +24,7 @@ fn fragment6(to: &Workload, protocol: u8, more: bool, at: u16, identification: u
 
 #[test]
 fn martian_destinations_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let v4 = |address| udp4(&WEB, &Workload { v4: address, ..API });
     let v6 = |address| udp6(&WEB, &Workload { v6: address, ..API });
     let last = |last| {
@@ -99,9 +99,7 @@ fn any_source(harness: &mut Harness, owner: &Workload) {
 
 #[test]
 fn martian_sources_are_dropped() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     any_source(&mut harness, &WEB);
     let v4 = |address| udp4(&Workload { v4: address, ..WEB }, &API);
     let v6 = |address| udp6(&Workload { v6: address, ..WEB }, &API);
@@ -177,9 +175,7 @@ fn martian_sources_are_dropped() {
 
 #[test]
 fn invalid_tcp_flags_are_dropped() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     const FREE: u8 = 0xe8;
     const RST: u8 = 0x04;
     for flags in 0..=u8::MAX {
@@ -225,7 +221,7 @@ fn invalid_tcp_flags_are_dropped() {
 
 #[test]
 fn truncated_transport_headers_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let mut rows = Vec::new();
     for (protocol, whole) in [(6, 20), (17, 8), (132, 12), (1, 8)] {
         let short = vec![0; whole - 1];
@@ -256,7 +252,7 @@ fn truncated_transport_headers_are_dropped() {
 
 #[test]
 fn later_fragments_cannot_overwrite_headers() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let first = fragment4(&WEB, &API, 6, true, 0, &tcp4(&WEB, &API, &[7; 12])[34..]);
     let four = |at| fragment4(&WEB, &API, 6, true, at, &[0; 64]);
     // Destination options start the fragmentable part, and a later fragment may name another next header.
@@ -285,9 +281,7 @@ fn later_fragments_cannot_overwrite_headers() {
 /// overwrite the real header.
 #[test]
 fn longest_header_of_duplicate_first_fragments_is_protected() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let options = [6, 0, 1, 4, 0, 0, 0, 0];
     let header = &tcp6(&WEB, &API, &[7; 12])[54..];
     let far = fragment6(&API, 60, true, 0, 1, &[&options[..], header].concat());
@@ -311,7 +305,7 @@ fn longest_header_of_duplicate_first_fragments_is_protected() {
 
 #[test]
 fn nested_fragment_header_is_malformed() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let inner = [
         &[6, 0, 0, 1][..],
         &7_u32.to_be_bytes(),
@@ -327,9 +321,7 @@ fn nested_fragment_header_is_malformed() {
 
 #[test]
 fn later_fragments_need_their_first_fragment() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let whole = udp4_ports(&WEB, &API, (4000, 53), &[7; 64]);
     let first = fragment4(&WEB, &API, 17, true, 0, &whole[34..34 + 40]);
     let later = fragment4(&WEB, &API, 17, false, 40, &whole[34 + 40..]);
@@ -386,9 +378,7 @@ fn later_fragments_need_their_first_fragment() {
 
 #[test]
 fn denied_first_fragment_admits_no_later_ones() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.domain(RED_DOMAIN, crate::harness::domain_without_rules(RED_DOMAIN));
     let first = fragment4(&WEB, &API, 17, true, 0, &udp4(&WEB, &API)[34..34 + 16]);
     let later = fragment4(&WEB, &API, 17, false, 16, &[7; 8]);
@@ -403,9 +393,7 @@ fn denied_first_fragment_admits_no_later_ones() {
 
 #[test]
 fn atomic_fragment_is_treated_as_whole_packet() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let echo = echo6(&WEB, &API, 128, 7);
     let atomic = fragment6(&API, 58, false, 0, 5, &echo[54..]);
     let udp = fragment6(&API, 17, false, 0, 5, &udp6(&WEB, &API)[54..]);
@@ -423,7 +411,7 @@ fn atomic_fragment_is_treated_as_whole_packet() {
 
 #[test]
 fn icmp_errors_with_unusable_quotes_are_dropped() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let sent = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("a packet", sent.clone(), to_namespace(&sent))]);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"");

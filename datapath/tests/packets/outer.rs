@@ -114,13 +114,13 @@ fn invalid_packets() -> Vec<(&'static str, Vec<u8>, Fate)> {
 
 #[test]
 fn invalid_outer_headers_are_dropped_with_their_reason() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     harness.table("from_underlay", invalid_packets());
 }
 
 #[test]
 fn cached_flow_does_not_bypass_outer_checks() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     harness.table_cached(
         "from_underlay",
         vec![
@@ -133,7 +133,7 @@ fn cached_flow_does_not_bypass_outer_checks() {
 
 #[test]
 fn outer_checksum_covers_ip_options() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let inner = udp4(&DB, &API);
     let mut packet = over4();
     packet[14] = 0x47;
@@ -151,7 +151,7 @@ fn outer_checksum_covers_ip_options() {
 
 #[test]
 fn martian_outer_source_is_unknown_vtep() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let inner = udp4(&DB, &API);
     let four = [
         [0, 0, 0, 0],
@@ -208,7 +208,7 @@ fn ignored(harness: &mut Harness) -> (u64, u64) {
 
 #[test]
 fn reserved_bits_are_ignored_and_counted() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let plain = vec![
         ("over IPv4", over4(), to_namespace(&udp4(&DB, &API))),
         ("over IPv6", over6(), to_namespace(&udp6(&DB, &API))),
@@ -234,9 +234,7 @@ fn reserved_bits_are_ignored_and_counted() {
 
 #[test]
 fn strict_mode_drops_reserved_bits() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let kernel = harness.kernel_flags() | KERNEL_STRICT;
     harness.settings(Settings {
         kernel,
@@ -258,7 +256,7 @@ fn strict_mode_drops_reserved_bits() {
 
 #[test]
 fn gso_packets_may_have_oversized_outer_lengths() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let context = Context {
         segment: 1000,
         ..Context::default()
@@ -279,7 +277,7 @@ fn gso_packets_may_have_oversized_outer_lengths() {
 
 #[test]
 fn padding_after_outer_packet_is_accepted() {
-    let Some(harness) = Harness::on_devices() else { return };
+    let harness = Harness::on_devices();
     let inner = udp4(&DB, &API);
     let padded = |packet: Vec<u8>| [packet, vec![0; 4]].concat();
     let frame = padded(inner.clone());

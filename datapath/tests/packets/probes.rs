@@ -23,11 +23,11 @@ const KIND: usize = 14 + 3;
 const DROPPED: u32 = 2;
 
 /// A harness without probe targets and with full reply quotas.
-fn probe_harness() -> Option<Harness> {
-    let mut harness = Harness::new()?;
+fn probe_harness() -> Harness {
+    let mut harness = Harness::new();
     harness.clear_map::<Address, Probed>("PROBES");
     reset_reply_quotas(&mut harness);
-    Some(harness)
+    harness
 }
 
 /// Resets each peer's reply quota to `ANSWER_BURST`.
@@ -92,9 +92,7 @@ fn unexpected() -> Fate {
 
 #[test]
 fn probe_request_is_answered_by_ebpf() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     for padding in [0, 1, 1000, 3000] {
         reset_reply_quotas(&mut harness);
         let (request, reply) = (request_frame(padding), kind(request_frame(padding), PROBE_REPLY));
@@ -126,7 +124,7 @@ fn probe_request_is_answered_by_ebpf() {
 
 #[test]
 fn probe_reply_has_normal_outer_headers() {
-    let Some(harness) = probe_harness() else { return };
+    let harness = probe_harness();
     let mut frame = Tunnel { ecn: CE, ..tunnel() }.by_b(&request_frame(10));
     frame[22] = 1;
     frame[15] |= 0xb8;
@@ -145,7 +143,7 @@ fn probe_reply_has_normal_outer_headers() {
 
 #[test]
 fn invalid_probes_are_dropped() {
-    let Some(harness) = probe_harness() else { return };
+    let harness = probe_harness();
     let changed = |at: usize, byte: u8| {
         let mut inner = request_frame(0);
         inner[at] ^= byte;
@@ -199,7 +197,7 @@ fn invalid_probes_are_dropped() {
 
 #[test]
 fn only_peers_get_probe_replies() {
-    let Some(mut harness) = probe_harness() else { return };
+    let mut harness = probe_harness();
     let request = request_frame(0);
     let refused = |reason| Fate::Dropped(reason, 0, 0);
     harness.table(
@@ -258,7 +256,7 @@ fn only_peers_get_probe_replies() {
 
 #[test]
 fn probe_replies_are_rate_limited_per_peer() {
-    let Some(harness) = probe_harness() else { return };
+    let harness = probe_harness();
     let frame = tunnel().by_b(&request_frame(0));
     let fates: Vec<Fate> = (0..4 * ANSWER_BURST)
         .map(|_| harness.fate("from_underlay", "one of many", &frame, Context::default()))
@@ -296,7 +294,7 @@ fn send_reply(harness: &Harness, sequence: u32, sent: u64) {
 
 #[test]
 fn probe_reply_is_recorded_with_its_rtt() {
-    let Some(mut harness) = probe_harness() else { return };
+    let mut harness = probe_harness();
     let b = mapped(HOST_B_V4);
     probe(
         &mut harness,
@@ -335,7 +333,7 @@ fn probe_reply_is_recorded_with_its_rtt() {
 
 #[test]
 fn unsolicited_probe_replies_are_dropped() {
-    let Some(mut harness) = probe_harness() else { return };
+    let mut harness = probe_harness();
     let answer = |nonce| tunnel().by_b(&reply(1, nonce, 0));
     harness.table("from_underlay", vec![("nobody asked", answer(NONCE), unexpected())]);
     let b = mapped(HOST_B_V4);
@@ -366,7 +364,7 @@ fn unsolicited_probe_replies_are_dropped() {
 
 #[test]
 fn workload_cannot_send_on_probe_vni() {
-    let Some(harness) = probe_harness() else { return };
+    let harness = probe_harness();
     let frame = ethernet(
         crate::fixtures::WEB.mac,
         crate::fixtures::DB.mac,

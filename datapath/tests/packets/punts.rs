@@ -20,8 +20,8 @@ use crate::sniffer::Sniffer;
 const KIND: u32 = 77;
 const UDP: u32 = 17;
 
-fn punt_harness(action: u32) -> Option<Harness> {
-    let mut harness = Harness::new()?;
+fn punt_harness(action: u32) -> Harness {
+    let mut harness = Harness::new();
     for port in [53, 67] {
         let key = PuntKey {
             vni: RED,
@@ -32,7 +32,7 @@ fn punt_harness(action: u32) -> Option<Harness> {
     }
     // Drain the punts that earlier tests left.
     punted(&mut harness);
-    Some(harness)
+    harness
 }
 
 /// Drains the punt ring buffer, returning each record's header words and frame.
@@ -67,9 +67,7 @@ fn is_consumed(harness: &Harness, frame: &[u8]) -> bool {
 
 #[test]
 fn matching_packets_are_punted() {
-    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
-        return;
-    };
+    let mut harness = punt_harness(PUNT_TAKE);
     let other = udp4_ports(&WEB, &API, (1, 54), b"");
     harness.table(
         "from_endpoint",
@@ -119,9 +117,7 @@ fn matching_packets_are_punted() {
 
 #[test]
 fn copied_packet_is_also_forwarded() {
-    let Some(mut harness) = punt_harness(PUNT_COPY) else {
-        return;
-    };
+    let mut harness = punt_harness(PUNT_COPY);
     let frame = udp4(&WEB, &API);
     harness.table("from_endpoint", vec![("copied", frame.clone(), to_namespace(&frame))]);
     let record = (header(WEB.endpoint, &frame), frame.clone());
@@ -137,7 +133,7 @@ fn copied_packet_is_also_forwarded() {
 
 #[test]
 fn injected_packets_are_validated_and_delivered() {
-    let Some(harness) = punt_harness(PUNT_TAKE) else { return };
+    let harness = punt_harness(PUNT_TAKE);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
     let to_web = |frame: &[u8]| injected(header(WEB.endpoint, frame), frame);
     let to_vm = udp4_ports(&API, &VM, (53, 40_000), b"the answer");
@@ -190,9 +186,7 @@ fn injected_packets_are_validated_and_delivered() {
 
 #[test]
 fn injected_packets_are_subject_to_policy_and_conntrack() {
-    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
-        return;
-    };
+    let mut harness = punt_harness(PUNT_TAKE);
     set_rules(&mut harness, &[ALLOW], &[DENY]);
     let answer = udp4_ports(&API, &WEB, (53, 40_000), b"the answer");
     let packet = injected(header(WEB.endpoint, &answer), &answer);
@@ -214,9 +208,7 @@ fn injected_packets_are_subject_to_policy_and_conntrack() {
 /// Regression: an injected packet was charged to its source MAC address in the previous packet's segment.
 #[test]
 fn injected_packet_is_charged_to_its_own_sender() {
-    let Some(mut harness) = punt_harness(PUNT_TAKE) else {
-        return;
-    };
+    let mut harness = punt_harness(PUNT_TAKE);
     let answer = udp4_ports(&API, &WEB, (54, 40_000), b"unasked");
     let packet = injected(header(WEB.endpoint, &answer), &answer);
     let port = |vni, domain| Port {
@@ -242,7 +234,7 @@ fn injected_packet_is_charged_to_its_own_sender() {
 
 #[test]
 fn punt_api_receives_and_delivers_packets() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let name = format!("punt{}", std::process::id());
     #[expect(deprecated, reason = "the first punt channel must keep working")]
     let mut punts = Punts::open(harness.ebpf_mut(), &name).unwrap();
@@ -304,9 +296,7 @@ fn punt_api_receives_and_delivers_packets() {
 
 #[test]
 fn standby_port_punts_and_forwards_nothing() {
-    let Some(mut harness) = punt_harness(PUNT_COPY) else {
-        return;
-    };
+    let mut harness = punt_harness(PUNT_COPY);
     let ports = aya::maps::HashMap::<_, u32, Port>::try_from(harness.map("PORTS")).unwrap();
     let ports: Vec<_> = ports.iter().map(Result::unwrap).collect();
     for (ifindex, port) in ports {

@@ -30,7 +30,7 @@ fn back(inner: &[u8]) -> Vec<u8> {
 
 #[test]
 fn slow_path_is_rate_limited() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     harness.table_cached("from_endpoint", vec![("known", frame.clone(), to_namespace(&frame))]);
     harness.exhaust(WEB.endpoint, LIMIT_SLOW);
@@ -49,7 +49,7 @@ fn slow_path_is_rate_limited() {
 
 #[test]
 fn connections_above_rate_go_to_overflow_table() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(17, &WEB, &DB, (5000, 53));
     let question = udp4_ports(&WEB, &DB, (5000, 53), b"?");
@@ -90,7 +90,7 @@ fn connections_above_rate_go_to_overflow_table() {
 
 #[test]
 fn handshake_completes_from_overflow_table() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
@@ -111,7 +111,7 @@ fn handshake_completes_from_overflow_table() {
 
 #[test]
 fn overflow_connection_replaces_expired_one_with_same_tuple() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     let ended = Connection {
         seen: harness.seconds().saturating_sub(State::Closed.timeout() + 5),
@@ -132,7 +132,7 @@ fn overflow_connection_replaces_expired_one_with_same_tuple() {
 
 #[test]
 fn closed_connection_is_not_cached_again() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let tuple = key(6, &WEB, &DB, (40_001, 80));
     assert!(is_forwarded(&harness, "SYN", &tcp4_flags(&WEB, &DB, SYN)));
     for (what, flags) in [("SYN|ACK", SYN | ACK), ("FIN|ACK", FIN | ACK)] {
@@ -192,7 +192,7 @@ fn half_closed(harness: &Harness, opener: &Workload, first: &Workload) {
 
 #[test]
 fn closing_a_connection_costs_no_token() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     half_closed(&harness, &DB, &DB);
     let tuple = key(6, &DB, &WEB, (40_001, 80));
     assert!(harness.is_in_connections(tuple));
@@ -238,9 +238,7 @@ fn closing_a_connection_costs_no_token() {
 
 #[test]
 fn closed_connections_do_not_evict_half_open_ones() {
-    let Some(mut harness) = Harness::sized(&[("HALF_OPEN", SMALL_MAP), ("CROWDED", SMALL_MAP)]) else {
-        return;
-    };
+    let mut harness = Harness::sized(&[("HALF_OPEN", SMALL_MAP), ("CROWDED", SMALL_MAP)]);
     let theirs = udp4_ports(&DB, &WEB, (7, 8), b"?");
     harness.table("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);
     let halfway = Connection {
@@ -265,7 +263,7 @@ fn closed_connections_do_not_evict_half_open_ones() {
 
 #[test]
 fn closed_connections_tuple_can_be_reused() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     half_closed(&harness, &WEB, &WEB);
     let finish = tcp4_back(&DB, &WEB, FIN | ACK);
     harness.table(
@@ -286,7 +284,7 @@ fn closed_connections_tuple_can_be_reused() {
 
 #[test]
 fn established_connections_count_against_quota() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules(&mut harness, &[ALLOW], &[ALLOW]);
     let most = u64::from(ESTABLISHED_MAX);
     let open = |harness: &mut Harness, port: u16| -> ConnectionKey {
@@ -373,7 +371,7 @@ fn ports(number: u32) -> [u8; 4] {
 
 #[test]
 fn port_scan_does_not_evict_other_senders() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     // Host B's workload has a half-open connection and a cached flow.
     let theirs = udp4_ports(&DB, &WEB, (7, 8), b"?");
     harness.table_cached("from_underlay", vec![("before", back(&theirs), to_namespace(&theirs))]);

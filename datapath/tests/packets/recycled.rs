@@ -26,7 +26,7 @@ fn cache_flow(harness: &mut Harness, frame: &[u8]) -> (FlowKey, Flow) {
 
 #[test]
 fn entry_of_another_flow_is_rejected() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     for (frame, others) in [
         (
             udp4(&WEB, &API),
@@ -73,7 +73,7 @@ fn entry_of_another_flow_is_rejected() {
 
 #[test]
 fn partly_overwritten_entry_is_rejected() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &API);
     let (key, whole) = cache_flow(&mut harness, &frame);
     let [a, b, c] = whole.generations;

@@ -28,7 +28,7 @@ pub(crate) fn router_error(reason: Reason, frame: &[u8], v4: (u8, u8), v6: (u8, 
 
 #[test]
 fn router_answers_pings_to_all_its_addresses() {
-    let Some(harness) = router_harness() else { return };
+    let harness = router_harness();
     let answered = |to: Workload| {
         let request = with_ttl(&echo4(&WEB, &to, 8, 9), 1);
         let reply = echo4(&to, &WEB, 0, 9);
@@ -77,7 +77,7 @@ fn router_answers_pings_to_all_its_addresses() {
 
 #[test]
 fn router_answers_arp_and_nd() {
-    let Some(harness) = router_harness() else { return };
+    let harness = router_harness();
     let who_has = arp(
         (WEB.mac, fixtures::BROADCAST),
         etherparse::ArpOperation::REQUEST,
@@ -118,9 +118,7 @@ fn router_answers_arp_and_nd() {
 #[test]
 fn unroutable_packets_cause_icmp_errors() {
     // Do not use real interfaces: the repeats would exceed the endpoint's ICMP error rate limit.
-    let Some(mut harness) = with_router(Harness::new()) else {
-        return;
-    };
+    let mut harness = with_router(Harness::new());
     let blackhole = Route {
         kind: ROUTE_BLACKHOLE,
         vni: 0,
@@ -189,7 +187,7 @@ fn unroutable_packets_cause_icmp_errors() {
 
 #[test]
 fn icmp_errors_do_not_trigger_icmp_errors() {
-    let Some(harness) = router_harness() else { return };
+    let harness = router_harness();
     let nowhere = VACANT
         .routed()
         .with([203, 0, 113, 7], [0x20, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
@@ -213,7 +211,7 @@ fn icmp_errors_do_not_trigger_icmp_errors() {
 
 #[test]
 fn icmp_errors_are_rate_limited() {
-    let Some(harness) = router_harness() else { return };
+    let harness = router_harness();
     let frame = with_ttl(&udp4(&WEB, &APP.routed()), 1);
     let mut fates = BTreeMap::new();
     // Allow many attempts, because under emulation the bucket refills during the loop.
@@ -237,7 +235,7 @@ fn icmp_errors_are_rate_limited() {
 
 #[test]
 fn router_enforces_egress_segment_mtu() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let segment = Segment {
         mtu: 1300,
         ..fixtures::segment(RED_DOMAIN)
@@ -301,9 +299,7 @@ fn router_enforces_egress_segment_mtu() {
 
 #[test]
 fn missing_router_and_echoes_with_options_get_no_reply() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     harness.table(
         "from_endpoint",
         vec![(

@@ -11,20 +11,19 @@ use crate::harness::{Context, Harness};
 use crate::router::router_error;
 
 /// A harness with real interfaces and red's router.
-pub(crate) fn router_harness() -> Option<Harness> {
+pub(crate) fn router_harness() -> Harness {
     with_router(Harness::on_devices())
 }
 
 /// Adds red's router to an existing harness.
-pub(crate) fn with_router(harness: Option<Harness>) -> Option<Harness> {
-    let mut harness = harness?;
+pub(crate) fn with_router(mut harness: Harness) -> Harness {
     harness.router();
-    Some(harness)
+    harness
 }
 
 #[test]
 fn routes_to_local_workload() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     harness.establish((mapped(WEB.v4), mapped(APP.v4)), (40_001, 80));
     let frames = [
         ("UDP", udp4(&WEB, &APP.routed())),
@@ -50,7 +49,7 @@ fn routes_to_local_workload() {
 
 #[test]
 fn routes_to_remote_workload() {
-    let Some(harness) = router_harness() else { return };
+    let harness = router_harness();
     for (what, frame) in [
         ("IPv4", udp4(&WEB, &STORE.routed())),
         ("IPv6", udp6(&WEB, &STORE.routed())),
@@ -73,7 +72,7 @@ fn routes_to_remote_workload() {
 
 #[test]
 fn ecmp_route_spreads_flows_over_next_hops() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let outside = VACANT.routed().with(
         [192, 0, 2, 200],
         [0x20, 1, 0xd, 0xb8, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7],
@@ -178,7 +177,7 @@ fn ecmp_route_spreads_flows_over_next_hops() {
 
 #[test]
 fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let inside = APP.with([10, 0, 1, 130], VACANT.v6);
     let owner = Neighbour { mac: APP.mac, flags: 0 };
     harness.prefix(GREEN, 4, mapped([10, 0, 1, 128]), 96 + 25, owner);
@@ -191,7 +190,7 @@ fn allowed_prefix_in_subnet_is_routed_to_its_owner() {
 
 #[test]
 fn half_applied_change_never_routes_into_another_domain() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     harness.segment(GREEN, fixtures::segment(BLUE_DOMAIN));
     harness.bump_generation(slot::domain(RED_DOMAIN));
     let frame = udp4(&WEB, &APP.routed());

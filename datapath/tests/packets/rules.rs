@@ -72,7 +72,7 @@ pub(crate) fn is_forwarded(harness: &Harness, what: &str, frame: &[u8]) -> bool 
 
 #[test]
 fn rules_match_groups_prefixes_protocols_and_ports() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let to = |port| udp4_ports(&WEB, &DB, (9, port), b"");
     let prefix4 = |address: [u8; 4], length: u32| Rule {
         peer: PREFIX4,
@@ -169,7 +169,7 @@ fn rules_match_groups_prefixes_protocols_and_ports() {
 
 #[test]
 fn first_matching_rule_decides_and_audit_rules_only_count() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &DB);
     let mut many = vec![Rule { subject: APIS, ..DENY }; 500];
     many.push(ALLOW);
@@ -200,7 +200,7 @@ fn first_matching_rule_decides_and_audit_rules_only_count() {
 
 #[test]
 fn concurrent_policy_versions_must_all_allow() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4(&WEB, &DB);
     let of = |version, rule: Rule| Rule {
         version,
@@ -247,7 +247,7 @@ fn concurrent_policy_versions_must_all_allow() {
 
 #[test]
 fn local_traffic_needs_egress_and_ingress_approval() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let rows = [
         ("both allow", ALLOW, ALLOW, true),
         ("the sender denies", DENY, ALLOW, false),
@@ -295,7 +295,7 @@ fn local_traffic_needs_egress_and_ingress_approval() {
 
 #[test]
 fn incomplete_rule_set_denies_everything() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     set_rules_with_default(&mut harness, DOMAIN_ALLOW, &[Rule { subject: APIS, ..DENY }], &[]);
     assert!(is_forwarded(&harness, "whole", &udp4(&WEB, &DB)));
     let tuple = key(17, &WEB, &DB, (40_000, 53));
@@ -314,7 +314,7 @@ fn incomplete_rule_set_denies_everything() {
 
 #[test]
 fn long_evaluations_are_limited_per_domain() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     // Rules with port ranges share one list, which is read to its end.
     let range = Rule {
         protocol: 6,

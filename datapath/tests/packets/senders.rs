@@ -11,7 +11,7 @@ use crate::punts;
 
 #[test]
 fn function_context_names_the_current_sender() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.set_flood_targets(
         RED,
         fixtures::segment(RED_DOMAIN),

@@ -50,7 +50,7 @@ fn flow_quota_key(endpoint: u32) -> LimitKey {
 
 #[test]
 fn unanswered_flows_are_limited_by_connection_rate() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let begun = harness.seconds();
     let frame = udp4_ports(&WEB, &API, (1, 1), b"?");
     spray(&harness, "from_endpoint", &frame, 0, MANY, false);
@@ -64,7 +64,7 @@ fn unanswered_flows_are_limited_by_connection_rate() {
 
 #[test]
 fn tcp_syns_are_not_cached() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let mut frame = tcp4_flags(&WEB, &API, SYN);
     for port in 1000..3000_u16 {
         frame[PORTS..PORTS + 2].copy_from_slice(&port.to_be_bytes());
@@ -75,7 +75,7 @@ fn tcp_syns_are_not_cached() {
 
 #[test]
 fn cooperating_workloads_get_at_most_two_quotas() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     // Start with both quotas almost used up.
     let left = 1000;
     let station = harness.remote_station(RED, DB.mac);
@@ -113,7 +113,7 @@ fn cooperating_workloads_get_at_most_two_quotas() {
 
 #[test]
 fn flow_quota_burst_is_a_quarter_of_the_cache() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let frame = udp4_ports(&WEB, &API, (5, 5), b"?");
     harness.table_cached("from_endpoint", vec![("a flow", frame.clone(), to_namespace(&frame))]);
     let held = harness.limit(flow_quota_key(WEB.endpoint)).unwrap().tokens;
@@ -127,7 +127,7 @@ fn flow_quota_burst_is_a_quarter_of_the_cache() {
 
 #[test]
 fn invalidated_flow_is_recached_without_a_token() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let frame = udp4_ports(&WEB, &API, (5, 5), b"?");
     let row = || vec![("a known flow", frame.clone(), to_namespace(&frame))];
     harness.table_cached("from_endpoint", row());
@@ -146,7 +146,7 @@ fn invalidated_flow_is_recached_without_a_token() {
 
 #[test]
 fn remote_sender_has_its_own_flow_quota() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let inner = udp4_ports(&DB, &API, (5, 5), b"?");
     let packet = Tunnel::inbound(RED).by_b(&inner);
     let station = harness.remote_station(RED, DB.mac);

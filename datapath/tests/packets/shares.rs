@@ -71,7 +71,7 @@ fn table_full_count(harness: &Harness) -> u64 {
 
 #[test]
 fn incoming_connections_count_against_responder_quota() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let theirs = WEB.endpoint | LIMIT_REMOTE;
     let first = opened_to_us(&mut harness, 1000);
     assert_eq!(harness.connection_in("CONNECTIONS", first).unwrap().endpoint, theirs);
@@ -98,7 +98,7 @@ fn incoming_connections_count_against_responder_quota() {
 
 #[test]
 fn closing_incoming_connection_releases_quota() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let counted = |harness: &Harness| {
         [
             WEB.endpoint | LIMIT_REMOTE,
@@ -127,7 +127,7 @@ fn closing_incoming_connection_releases_quota() {
 
 #[test]
 fn finished_udp_exchanges_leave_the_quota_to_connections() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.put("ESTABLISHED", WEB.endpoint, u64::from(ESTABLISHED_MAX / 8 - 1));
     assert!(harness.is_in_connections(exchanged(&harness, 1000)));
     assert!(!harness.is_in_connections(exchanged(&harness, 1001)));
@@ -138,7 +138,7 @@ fn finished_udp_exchanges_leave_the_quota_to_connections() {
 
 #[test]
 fn domain_holds_no_more_connections_than_are_free() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
     let held = |harness: &mut Harness, of_domain: u32, free: u32| {
         harness.put("ESTABLISHED", domain, u64::from(of_domain));
@@ -161,7 +161,7 @@ fn domain_holds_no_more_connections_than_are_free() {
 
 #[test]
 fn domain_below_its_floor_may_use_the_reserve() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
     for (port, of_domain, free, fits) in [
         (1000, 0, 1, true),
@@ -232,9 +232,7 @@ fn with_identification(mut frame: Vec<u8>, identification: u16) -> Vec<u8> {
 
 #[test]
 fn fragment_flood_does_not_evict_other_senders() {
-    let Some(mut harness) = Harness::sized(&[("FRAGMENTS", SMALL_MAP), ("CROWDED_FRAGMENTS", SMALL_MAP)]) else {
-        return;
-    };
+    let mut harness = Harness::sized(&[("FRAGMENTS", SMALL_MAP), ("CROWDED_FRAGMENTS", SMALL_MAP)]);
     let whole = udp4_ports(&DB, &WEB, (53, 4000), &[7; 64]);
     let first = with_identification(fragment4(&DB, &WEB, 17, true, 0, &whole[34..34 + 40]), 7);
     let later = with_identification(fragment4(&DB, &WEB, 17, false, 40, &whole[34 + 40..]), 7);
@@ -259,7 +257,7 @@ fn fragment_flood_does_not_evict_other_senders() {
 
 #[test]
 fn newer_first_fragment_replaces_older_state() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     let name = fragment_key(WEB.endpoint, &WEB, &API, 0);
     let ports = |harness: &Harness| {
         ["FRAGMENTS", "CROWDED_FRAGMENTS"]
@@ -286,7 +284,7 @@ fn newer_first_fragment_replaces_older_state() {
 
 #[test]
 fn flooded_gso_packet_costs_one_token_per_segment() {
-    let Some(mut harness) = Harness::new() else { return };
+    let mut harness = Harness::new();
     harness.set_flood_targets(RED, fixtures::segment(RED_DOMAIN), &[member(&WEB), member(&API)]);
     let broadcast = Workload {
         mac: BROADCAST,

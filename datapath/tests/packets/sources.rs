@@ -20,9 +20,7 @@ fn from_b(from: &Workload, build: impl Fn(&Workload, &Workload) -> Vec<u8>) -> V
 
 #[test]
 fn extra_prefixes_are_valid_sources_only_for_their_owner() {
-    let Some(mut harness) = Harness::on_devices() else {
-        return;
-    };
+    let mut harness = Harness::on_devices();
     let owner = |workload: Workload| Neighbour {
         mac: workload.mac,
         flags: 0,
@@ -83,7 +81,7 @@ fn extra_prefixes_are_valid_sources_only_for_their_owner() {
 
 #[test]
 fn routed_frames_must_come_from_the_sources_host() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let wrong = Fate::Dropped(Reason::WrongVtep, RED_DOMAIN, 0);
     let tunnel = Tunnel::inbound(RED);
     let (four, six) = (from_b(&STORE, udp4), from_b(&STORE, udp6));
@@ -162,7 +160,7 @@ fn routed_frames_must_come_from_the_sources_host() {
 
 #[test]
 fn destination_ip_must_not_belong_to_another_endpoint() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let astray = Fate::Dropped(Reason::DestinationAddress, RED_DOMAIN, WEB.endpoint);
     let tunnel = Tunnel::inbound(RED);
     let for_web = |of: &Workload| WEB.with(of.v4, of.v6);
@@ -234,7 +232,7 @@ fn destination_ip_must_not_belong_to_another_endpoint() {
 
 #[test]
 fn rules_match_the_owner_of_a_routed_source() {
-    let Some(mut harness) = router_harness() else { return };
+    let mut harness = router_harness();
     let allow = Rule {
         policy: 1,
         version: 0,

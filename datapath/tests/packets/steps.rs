@@ -13,7 +13,7 @@ use crate::fate::{Fate, REDIRECTED, dropped, to_namespace};
 use crate::fixtures::{API, DB, MARK, RED, RED_DOMAIN, WEB, Workload};
 use crate::frames::{Tunnel, tcp4, tcp6, udp4, udp4_ports, udp6, udp6_ports, with_ttl};
 use crate::harness::{Context, Harness};
-use crate::namespace::Bpffs;
+use crate::rig::bpffs::Bpffs;
 
 static PROGRAM: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/scripted.o"));
 
@@ -38,8 +38,8 @@ struct Chain {
 
 impl Chain {
     /// Builds a chain with one step for each set of `STEP_*` flags.
-    fn of(endpoint: &Workload, flags: &[u32]) -> Option<Self> {
-        let (mut bench, mut functions, mut list) = (Harness::sized(&[])?, Vec::new(), StepList::default());
+    fn of(endpoint: &Workload, flags: &[u32]) -> Self {
+        let (mut bench, mut functions, mut list) = (Harness::sized(&[]), Vec::new(), StepList::default());
         let bpffs = Bpffs::mount();
         let context = bpffs.path().join("context");
         bench.map("STEP_CONTEXT").pin(&context).unwrap();
@@ -67,10 +67,10 @@ impl Chain {
         array::<StepList>(bench.map("STEP_LISTS")).set(1, list, 0).unwrap();
         let leg: u32 = 1 << LEG_LIST_SHIFT | ((1 << flags.len()) - 1);
         bench.put("STEP_BINDINGS", endpoint.endpoint, [leg, leg]);
-        Some(Self {
+        Self {
             harness: bench,
             functions,
-        })
+        }
     }
 
     fn script(&mut self, step: usize) -> Script {
@@ -145,9 +145,7 @@ const FRAMES: [Build; 4] = [
 
 #[test]
 fn function_sees_parsed_headers_and_its_connections_state() {
-    let Some(mut chain) = Chain::of(&WEB, &[STEP_STATEFUL]) else {
-        return;
-    };
+    let mut chain = Chain::of(&WEB, &[STEP_STATEFUL]);
     let (request, response) = (udp4(&WEB, &DB), udp4_ports(&DB, &WEB, (53, 40_000), b"ok"));
     chain.sent(&request);
     let expected = abi::Headers {
@@ -183,9 +181,7 @@ fn function_sees_parsed_headers_and_its_connections_state() {
 
 #[test]
 fn edits_keep_checksums_valid_at_any_offset() {
-    let Some(mut chain) = Chain::of(&WEB, &[STEP_WRITES]) else {
-        return;
-    };
+    let mut chain = Chain::of(&WEB, &[STEP_WRITES]);
     for build in FRAMES {
         let frame = build(b"......");
         for (at, text, edited) in [(0, &b"ab"[..], b"ab...."), (1, b"abc", b".abc.."), (5, b"z", b".....z")] {
@@ -197,9 +193,7 @@ fn edits_keep_checksums_valid_at_any_offset() {
 
 #[test]
 fn steps_run_in_order_and_in_reverse_for_the_responder() {
-    let Some(mut chain) = Chain::of(&WEB, &[STEP_WRITES; 2]) else {
-        return;
-    };
+    let mut chain = Chain::of(&WEB, &[STEP_WRITES; 2]);
     chain.set_script(0, NEXT, edit(42, b"1"));
     chain.set_script(1, NEXT, edit(42, b"2"));
     assert_eq!(chain.sent(&FRAMES[0](b".")), to_namespace(&FRAMES[0](b"2")));
@@ -210,9 +204,7 @@ fn steps_run_in_order_and_in_reverse_for_the_responder() {
 
 #[test]
 fn drop_ends_the_chain_and_done_skips_one_step_of_one_connection() {
-    let Some(mut chain) = Chain::of(&WEB, &[STEP_STATEFUL | STEP_OPEN, 0]) else {
-        return;
-    };
+    let mut chain = Chain::of(&WEB, &[STEP_STATEFUL | STEP_OPEN, 0]);
     let [frame, other] = [FRAMES[0](b"."), FRAMES[1](b".")];
     chain.set_script(0, DROP, NOTHING);
     assert_eq!(chain.sent(&frame), dropped(Reason::Function));
@@ -230,9 +222,7 @@ fn drop_ends_the_chain_and_done_skips_one_step_of_one_connection() {
 fn invalid_verdicts_and_requests_change_nothing_and_follow_the_fail_mode() {
     let frame = FRAMES[0](b"....");
     for flags in [0, STEP_OPEN] {
-        let Some(mut chain) = Chain::of(&WEB, &[flags, flags | STEP_WRITES]) else {
-            return;
-        };
+        let mut chain = Chain::of(&WEB, &[flags, flags | STEP_WRITES]);
         let expected = if flags == 0 {
             dropped(Reason::FunctionFailed)
         } else {
@@ -282,9 +272,7 @@ fn invalid_verdicts_and_requests_change_nothing_and_follow_the_fail_mode() {
 
 #[test]
 fn reply_returns_to_the_sender_with_valid_checksums() {
-    let Some(mut chain) = Chain::of(&WEB, &[STEP_WRITES]) else {
-        return;
-    };
+    let mut chain = Chain::of(&WEB, &[STEP_WRITES]);
     let answers = |chain: &Chain, frame: &[u8], reply: &[u8]| {
         let outcome = chain.harness.run("from_endpoint", frame, Context::default()).unwrap();
         assert_eq!(outcome, (REDIRECTED, with_ttl(reply, 63), MARK));

@@ -18,7 +18,7 @@ fn min_frame_size(frame: &[u8]) -> usize {
 
 #[test]
 fn truncated_workload_frames_are_dropped() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let who_has = arp(
         (WEB.mac, BROADCAST),
         etherparse::ArpOperation::REQUEST,
@@ -48,7 +48,7 @@ fn truncated_workload_frames_are_dropped() {
 
 #[test]
 fn truncated_tunnel_packets_are_never_delivered() {
-    let Some(harness) = Harness::new() else { return };
+    let harness = Harness::new();
     let tunnel = Tunnel::inbound(RED);
     for (what, frame, udp) in [
         ("IPv4 in IPv4", tunnel.by_b(&udp4(&DB, &API)), 34),

@@ -17,7 +17,7 @@ use crate::rules::{ALLOW, DENY, set_rules};
 
 #[test]
 fn unknown_unicast_is_flooded_only_if_enabled() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let unknown = Outcome::Dropped(Reason::UnknownDestination);
     expect(&harness, "IPv4", &udp4(&WEB, &UNASSIGNED), unknown);
     expect(
@@ -56,7 +56,7 @@ fn unknown_unicast_is_flooded_only_if_enabled() {
 
 #[test]
 fn non_ip_unicast_is_switched() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let near = non_ip_frame(&WEB, API.mac);
     expect(
         &harness,
@@ -102,7 +102,7 @@ fn extra(harness: &mut Harness, owner: &Workload) {
 
 #[test]
 fn arp_for_unknown_addresses_is_flooded_if_enabled() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let ask = |from: &Workload, target| {
         arp(
             (from.mac, BROADCAST),
@@ -219,7 +219,7 @@ fn arp_for_unknown_addresses_is_flooded_if_enabled() {
 
 #[test]
 fn foreign_vtep_arp_and_nd_are_answered_by_workloads() {
-    let Some(harness) = flood_harness() else { return };
+    let harness = flood_harness();
     let question = arp(
         (DB.mac, BROADCAST),
         ArpOperation::REQUEST,
@@ -286,7 +286,7 @@ fn foreign_vtep_arp_and_nd_are_answered_by_workloads() {
 
 #[test]
 fn nd_for_unknown_link_local_addresses_is_flooded() {
-    let Some(mut harness) = flood_harness() else { return };
+    let mut harness = flood_harness();
     let hidden = link_local([0x02, 0xff, 0xff, 0xff, 0xff, 0xff]);
     let question = solicitation(&WEB, WEB.v6, hidden);
     let (outcome, out, _) = send(&harness, "from_endpoint", "a link-local address", &question);

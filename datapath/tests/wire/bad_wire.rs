@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::namespace::{Namespace, ip, privileged};
 use crate::relay::{Faults, RelayStats, while_relayed};
+use crate::rig::namespace::{Namespace, must};
 use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::streams_bytes;
 use crate::underlay::{Tunnel, UNDERLAY};
@@ -11,27 +11,18 @@ use crate::underlay::{Tunnel, UNDERLAY};
 const BYTES: usize = 1 << 20;
 
 fn streams_arrive(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
-    let (a, b, between) = (Namespace::new("a"), Namespace::new("b"), Namespace::new("relay"));
+    let (a, b, between) = (
+        Namespace::without_dad("a"),
+        Namespace::without_dad("b"),
+        Namespace::without_dad("relay"),
+    );
     for (host, end) in [(&a, "left"), (&b, "right")] {
-        ip(&[
-            "link",
-            "add",
-            UNDERLAY,
-            "netns",
-            &host.name,
-            "type",
-            "veth",
-            "peer",
-            "name",
-            end,
-            "netns",
-            &between.name,
-        ]);
+        must(&format!(
+            "ip link add {UNDERLAY} netns {} type veth peer name {end} netns {}",
+            host.name, between.name
+        ));
         between.sysctl(&format!("net/ipv6/conf/{end}/disable_ipv6"), "1");
-        between.ip(&["link", "set", end, "up"]);
+        between.must(&format!("ip link set {end} up"));
     }
     let mut wire = Topology::of(way, a, b);
     for host in [&wire.a, &wire.b] {

@@ -13,8 +13,8 @@ use nix::sys::socket::{
 use crate::device::{device, packet_count};
 use crate::host::Host;
 use crate::identity::{Identity, VNI};
-use crate::namespace::{DEADLINE, Namespace, privileged};
 use crate::nested::{INSIDE, nest};
+use crate::rig::namespace::{DEADLINE, Namespace};
 use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{echoes, exchange, streams};
 use crate::underlay::{Tunnel, UNDERLAY};
@@ -28,9 +28,6 @@ fn nested(one: &Namespace, far: &Namespace) {
 }
 
 fn check_nested_gso(ways: [Tunnel; 2]) {
-    if !privileged() {
-        return;
-    }
     for way in ways {
         let device = device(way.geneve);
         let mut wire = Topology::new(way);
@@ -66,15 +63,12 @@ fn nested_tunnel_gso_packets_use_geneve_device() {
 
 #[test]
 fn nested_tunnel_gso_packets_are_dropped_without_device() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(WAYS[0]);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     nested(&one, &far);
-    let listener = far.run(|| TcpListener::bind((INSIDE[1], 0)).expect("bind"));
+    let listener = far.enter(|| TcpListener::bind((INSIDE[1], 0)).expect("bind"));
     let to = listener.local_addr().expect("local address");
-    let mut stream = one.run(|| TcpStream::connect_timeout(&to, DEADLINE).expect("single packets pass"));
+    let mut stream = one.enter(|| TcpStream::connect_timeout(&to, DEADLINE).expect("single packets pass"));
     stream.write_all(&[7; 30_000]).expect("it fits the socket's buffer");
     let dropped = wire
         .a
@@ -85,9 +79,6 @@ fn nested_tunnel_gso_packets_are_dropped_without_device() {
 /// Without the underlay program, as on an interface that is not a known uplink, tunnel packets arrive through the
 /// tunnel device and are forwarded as usual.
 fn check_without_underlay_program(ways: [Tunnel; 2]) {
-    if !privileged() {
-        return;
-    }
     for way in ways {
         let mut wire = Topology::new(way);
         for host in [&mut wire.a, &mut wire.b] {
@@ -161,7 +152,7 @@ fn with_tag(frame: &[u8]) -> Vec<u8> {
 
 /// Sends a tunnel packet from a UDP socket on `host`.
 fn send(host: &Host, to: IpAddr, header: Header, vni: u32, frame: &[u8]) {
-    host.namespace.run(|| {
+    host.namespace.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
         socket
             .send_to(&tunnelled(header, vni, frame), SocketAddr::new(to, header.port()))
@@ -173,16 +164,17 @@ fn send(host: &Host, to: IpAddr, header: Header, vni: u32, frame: &[u8]) {
 type ExtraCases = &'static [(Header, &'static str)];
 
 fn check_device_validation(way: Tunnel, header: Header, more: ExtraCases) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     wire.b.add_tunnel_device();
     wire.b.remove_underlay_program();
     let far = wire.b.workload(FAR);
-    wire.b.namespace.ip(&["addr", "add", "192.0.2.77/24", "dev", UNDERLAY]);
-    wire.a.namespace.ip(&["addr", "add", "192.0.2.66/24", "dev", UNDERLAY]);
-    let socket = far.run(|| UdpSocket::bind((Ipv4Addr::from(FAR.v4()), 9000)).expect("bind"));
+    wire.b
+        .namespace
+        .must(&format!("ip addr add 192.0.2.77/24 dev {UNDERLAY}"));
+    wire.a
+        .namespace
+        .must(&format!("ip addr add 192.0.2.66/24 dev {UNDERLAY}"));
+    let socket = far.enter(|| UdpSocket::bind((Ipv4Addr::from(FAR.v4()), 9000)).expect("bind"));
     socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
 
     let ours: IpAddr = [192, 0, 2, 2].into();
@@ -213,7 +205,7 @@ fn check_device_validation(way: Tunnel, header: Header, more: ExtraCases) {
         wire.b.wait_for_drop(|drops| drops.get(&(0, *reason)).copied());
     }
     // A source address that is not a known VTEP.
-    wire.a.namespace.run(|| {
+    wire.a.namespace.enter(|| {
         let socket = UdpSocket::bind("192.0.2.66:0").expect("bind");
         let packet = tunnelled(header, VNI, &good);
         socket
@@ -237,7 +229,7 @@ fn geneve_device_packets_are_validated() {
         (Header::Geneve(0x40, &[1, 1, 0x81, 0]), "geneve_option"),
         (Header::Geneve(0x80, &[]), "geneve_control"),
     ];
-    let checks_control_bit = crate::kernel_is_at_least((6, 2));
+    let checks_control_bit = crate::rig::kernel_is_at_least((6, 2));
     check_device_validation(
         GENEVE_WAYS[0],
         Header::Geneve(0, &[]),
@@ -253,7 +245,7 @@ fn socket_for(to: SocketAddr) -> UdpSocket {
 
 /// Sends one GSO packet (`UDP_SEGMENT`) of nine 1,000-byte datagrams and a final 500-byte one.
 fn send_segmented(from: &Namespace, to: SocketAddr) {
-    from.run(|| {
+    from.enter(|| {
         let socket = socket_for(to);
         setsockopt(&socket.as_fd(), UdpGsoSegment, &1000).expect("the kernel segments datagrams");
         let payload: Vec<u8> = (0..9500).map(|byte| (byte / 1000) as u8).collect();
@@ -263,15 +255,12 @@ fn send_segmented(from: &Namespace, to: SocketAddr) {
 
 /// Checks that a UDP GSO packet arrives as separate datagrams.
 fn segmented_datagrams(ways: [Tunnel; 2]) {
-    if !privileged() {
-        return;
-    }
     for way in ways {
         let mut wire = Topology::new(way);
         wire.b.add_tunnel_device();
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
-            let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("bind"));
+            let receiver = far.enter(|| UdpSocket::bind((address, 0)).expect("bind"));
             receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
             let to = receiver.local_addr().expect("local address");
             // The first packet creates the connection, and the second takes the fast path.
@@ -305,16 +294,13 @@ fn udp_gso_is_segmented_by_geneve_device() {
 /// Without a tunnel device, a `UDP_GRO` socket receives the GSO packet unsegmented. Other sockets receive nothing.
 #[test]
 fn udp_gso_without_device_reaches_only_gro_sockets() {
-    if !privileged() {
-        return;
-    }
     for way in WAYS {
         let mut wire = Topology::new(way);
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
         for address in [IpAddr::from(FAR.v4()), FAR.v6().into()] {
             let mut buffer = [0; 10_000];
             for takes_many in [true, false] {
-                let receiver = far.run(|| UdpSocket::bind((address, 0)).expect("bind"));
+                let receiver = far.enter(|| UdpSocket::bind((address, 0)).expect("bind"));
                 receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
                 setsockopt(&receiver.as_fd(), UdpGroSegment, &takes_many).expect("the kernel knows the option");
                 let to = receiver.local_addr().expect("local address");
@@ -327,7 +313,7 @@ fn udp_gso_without_device_reaches_only_gro_sockets() {
                         "{way:?} {address}"
                     );
                 }
-                one.run(|| socket_for(to).send_to(b"alone", to).expect("send"));
+                one.enter(|| socket_for(to).send_to(b"alone", to).expect("send"));
                 let length = receiver.recv(&mut buffer).expect("a single datagram arrives");
                 assert_eq!(
                     &buffer[..length],

@@ -2,7 +2,7 @@
 
 use crate::device::{device, packet_count};
 use crate::identity::Identity;
-use crate::namespace::{Namespace, privileged};
+use crate::rig::namespace::Namespace;
 use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{STREAM, echo_sizes, streams};
 use crate::underlay::{A, B, Tunnel, UNDERLAY};
@@ -30,13 +30,13 @@ const MTU_SIZED_PACKETS: u64 = 2 * (STREAM / MTU as usize) as u64;
 fn add_routes(workload: &Namespace, network: &[&str; 2], forwarder: Identity) {
     for (to, via) in network.iter().zip(forwarder.addresses()) {
         let family = if via.is_ipv4() { "-4" } else { "-6" };
-        workload.ip(&[family, "route", "add", to, "via", &via.to_string(), "dev", INTERFACE]);
+        workload.must(&format!("ip {family} route add {to} via {via} dev {INTERFACE}"));
     }
 }
 
 /// How many IPv4 packets a namespace forwarded.
 fn forwarded(namespace: &Namespace) -> u64 {
-    let text = namespace.run(|| std::fs::read_to_string("/proc/thread-self/net/snmp").expect("statistics"));
+    let text = namespace.enter(|| std::fs::read_to_string("/proc/thread-self/net/snmp").expect("statistics"));
     let mut lines = text.lines().filter(|line| line.starts_with("Ip:"));
     let (names, values) = (lines.next().expect("names"), lines.next().expect("values"));
     let mut pairs = names.split(' ').zip(values.split(' '));
@@ -45,9 +45,6 @@ fn forwarded(namespace: &Namespace) -> u64 {
 }
 
 fn forwards(way: Tunnel, offloads: Offloads) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     for host in [&mut wire.a, &mut wire.b] {
         if offloads == Offloads::On {

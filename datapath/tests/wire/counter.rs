@@ -10,7 +10,8 @@ use aya::programs::LinkOrder;
 use aya::programs::tc::{NlOptions, SchedClassifier, TcAttachOptions, TcAttachType, qdisc_add_clsact};
 use nix::libc;
 
-use crate::namespace::{Bpffs, Namespace};
+use crate::rig::bpffs::Bpffs;
+use crate::rig::namespace::Namespace;
 
 const MAP_CREATE: i64 = 0;
 const MAP_LOOKUP: i64 = 1;
@@ -47,7 +48,7 @@ impl Counter {
         let pin = bpffs.path().join("counter");
         pin_program(&program, &pin);
         let mut program = SchedClassifier::from_pin(&pin).expect("it was pinned");
-        namespace.run(|| {
+        namespace.enter(|| {
             // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             let options = match place {

@@ -5,7 +5,7 @@ use aya::programs::tc::TcAttachType;
 use datapath_common::{SLOT_FROM_UNDERLAY, Settings};
 
 use crate::host::{GENEVE, Host, VXLAN};
-use crate::namespace::Namespace;
+use crate::rig::namespace::Namespace;
 
 /// The name of the Geneve or VXLAN tunnel device.
 pub(crate) const fn device(geneve: bool) -> &'static str {
@@ -14,7 +14,7 @@ pub(crate) const fn device(geneve: bool) -> &'static str {
 
 /// An interface's packet count. `counter` is `rx` or `tx`.
 pub(crate) fn packet_count(namespace: &Namespace, interface: &str, counter: &str) -> u64 {
-    let shown = namespace.must("ip", &["-s", "-j", "link", "show", "dev", interface]);
+    let shown = namespace.must(&format!("ip -s -j link show dev {interface}"));
     let (_, behind) = shown.split_once(&format!("\"{counter}\":")).expect("a side");
     let (_, behind) = behind.split_once("\"packets\":").expect("its packets");
     let digits: String = behind.chars().take_while(char::is_ascii_digit).collect();
@@ -31,10 +31,10 @@ impl Host {
             format!("vxlan external dstport {VXLAN} srcport 49152 65535 nolearning")
         };
         let line = format!("link add {name} type {kind} udp6zerocsumrx");
-        self.namespace.ip(&line.split(' ').collect::<Vec<_>>());
+        self.namespace.must(&format!("ip {line}"));
         self.attach(name, "stub_from_device", TcAttachType::Ingress);
         self.namespace
-            .ip(&["link", "set", name, "arp", "off", "addrgenmode", "none", "up"]);
+            .must(&format!("ip link set {name} arp off addrgenmode none up"));
         let index = self.namespace.ifindex(name);
         let settings = self.settings;
         self.write_settings(if self.geneve {

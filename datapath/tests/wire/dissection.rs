@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, UdpSocket};
 use datapath_common::probe::{PROBE_ETHER_TYPE, PROBE_MAC, PROBE_MAGIC, PROBE_REQUEST, PROBE_VERSION, PROBE_VNI};
 use etherparse::PacketBuilder;
 
-use crate::capture::Capture;
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
+use crate::rig::capture::Capture;
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::routed::Routed;
 use crate::tables::router_identity;
 use crate::topology::{FAR, ONE, Topology};
@@ -21,7 +21,7 @@ const ETHER_TYPE: u16 = 0x88b5;
 pub(crate) const NO_TX_OFFLOADS: [&str; 6] = ["tx", "off", "tso", "off", "gso", "off"];
 
 fn start_capture(namespace: &Namespace, interface: &str) -> Capture {
-    namespace.run(|| Capture::start(interface).expect("open a packet socket"))
+    namespace.enter(|| Capture::start(interface).expect("open a packet socket"))
 }
 
 fn pings(from: &Namespace, to: &str, arguments: &[&str]) -> bool {
@@ -45,9 +45,6 @@ fn assert_protocols_seen(what: &str, frames: &[Dissected], chains: &[&str]) {
 
 #[test]
 fn wireshark_detects_corrupt_frames() {
-    if !privileged() {
-        return;
-    }
     let mut good = Vec::new();
     PacketBuilder::ethernet2(ONE.mac(), FAR.mac())
         .ipv4(ONE.v4(), FAR.v4(), 64)
@@ -65,8 +62,9 @@ fn wireshark_detects_corrupt_frames() {
 
 /// Sends non-IP frames of minimum and maximum size from `ONE` to `FAR`.
 fn send_non_ip_frames(one: &Namespace, far: &Namespace) {
-    let [here, there] = [one, far]
-        .map(|workload| workload.run(|| Capture::for_ether_type(INTERFACE, ETHER_TYPE).expect("open a packet socket")));
+    let [here, there] = [one, far].map(|workload| {
+        workload.enter(|| Capture::for_ether_type(INTERFACE, ETHER_TYPE).expect("open a packet socket"))
+    });
     for size in [46, MTU as usize] {
         let frame = [&FAR.mac()[..], &ONE.mac(), &ETHER_TYPE.to_be_bytes(), &vec![7; size]].concat();
         here.send(&frame).expect("send");
@@ -76,9 +74,6 @@ fn send_non_ip_frames(one: &Namespace, far: &Namespace) {
 }
 
 fn through_tunnels(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     for (namespace, interface) in [
@@ -182,9 +177,6 @@ fn geneve_over_ipv6_is_well_formed() {
 
 #[test]
 fn router_icmp_is_well_formed() {
-    if !privileged() {
-        return;
-    }
     let wire = Routed::new(Tunnel::over(false), 1300);
     wire.one.offload(INTERFACE, &NO_TX_OFFLOADS);
     let inside = start_capture(&wire.one, INTERFACE);
@@ -243,15 +235,12 @@ fn probe(zeros: usize) -> Vec<u8> {
 
 #[test]
 fn probe_replies_are_well_formed() {
-    if !privileged() {
-        return;
-    }
     for v6 in [false, true] {
         let wire = Topology::new(Tunnel::over(v6));
         wire.b.namespace.offload(UNDERLAY, &NO_TX_OFFLOADS);
         wire.a.namespace.offload(UNDERLAY, &NO_TX_OFFLOADS);
         let outside = start_capture(&wire.b.namespace, UNDERLAY);
-        wire.b.namespace.run(|| {
+        wire.b.namespace.enter(|| {
             let socket = if v6 {
                 UdpSocket::bind((std::net::Ipv6Addr::from(underlay::v6(B)), PROBE_PORT))
             } else {

@@ -1,7 +1,7 @@
 //! UDP and TCP between workloads with real network stacks, on one host and across hosts.
 
 use crate::identity::Identity;
-use crate::namespace::{Namespace, privileged};
+use crate::rig::namespace::Namespace;
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::{exchange, streams};
 use crate::underlay::Tunnel;
@@ -12,9 +12,6 @@ fn exchange_without_drops(wire: &Topology, what: &str, client: &Namespace, serve
 }
 
 fn across(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     exchange_without_drops(&wire, "there", &one, &far, FAR);
@@ -59,9 +56,6 @@ fn forwards_with_unresolved_next_hop_over_ipv6() {
 
 #[test]
 fn forwards_on_one_host() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
     let (one, two) = (wire.a.workload(ONE), wire.a.workload(TWO));
     exchange_without_drops(&wire, "next door", &one, &two, TWO);
@@ -70,9 +64,6 @@ fn forwards_on_one_host() {
 /// The stack learns the smaller path MTU from the ICMP errors that eBPF generates for GSO packets.
 #[test]
 fn tcp_adapts_to_smaller_path_mtu() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
     wire.a.segment(0, 1300);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));

@@ -13,8 +13,8 @@ use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::identity::Identity;
-use crate::namespace::{DEADLINE, Namespace, privileged};
-use crate::tap::create_tap;
+use crate::rig::namespace::{DEADLINE, Namespace};
+use crate::rig::tap::create_tap;
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::received;
 use crate::underlay::{Tunnel, UNDERLAY};
@@ -231,7 +231,7 @@ fn download(machine: &mut Machine) -> (Vec<u8>, usize) {
 }
 
 fn machine(wire: &Topology, to: Identity, v6: bool, port: u16) -> Machine {
-    let tap = wire.a.namespace.run(|| {
+    let tap = wire.a.namespace.enter(|| {
         let tap = create_tap("tap0", libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR);
         // SAFETY: an integer of flags.
         unsafe { tunsetoffload(tap.as_raw_fd(), OFFLOADS) }.expect("TUNSETOFFLOAD");
@@ -250,7 +250,7 @@ fn machine(wire: &Topology, to: Identity, v6: bool, port: u16) -> Machine {
 
 fn to_workload(wire: &mut Topology, workload: &Namespace, identity: Identity, v6: bool) {
     let address = identity.addresses()[usize::from(v6)];
-    let listener = workload.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let listener = workload.enter(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
     let port = listener.local_addr().expect("local address").port();
     let mut machine = machine(wire, identity, v6, port);
     wire.a.port(ONE, "tap0", 0);
@@ -289,9 +289,6 @@ fn to_workload(wire: &mut Topology, workload: &Namespace, identity: Identity, v6
 
 #[test]
 fn vm_with_tso_sends_and_receives_gso_packets() {
-    if !privileged() {
-        return;
-    }
     for way in [Tunnel::over(false), Tunnel::over(true).geneve()] {
         for v6 in [false, true] {
             let mut wire = Topology::new(way);
@@ -309,11 +306,8 @@ fn vm_with_tso_sends_and_receives_gso_packets() {
 
 #[test]
 fn tap_is_replaced_while_its_descriptor_is_still_open() {
-    if !privileged() {
-        return;
-    }
-    let host = Namespace::new("tap");
-    let open = || host.run(|| create_tap("tap0", libc::IFF_TAP | libc::IFF_NO_PI));
+    let host = Namespace::without_dad("tap");
+    let open = || host.enter(|| create_tap("tap0", libc::IFF_TAP | libc::IFF_NO_PI));
     let (_inherited, old) = (open(), host.ifindex("tap0"));
     let _tap = open();
     assert_ne!(host.ifindex("tap0"), old);

@@ -12,7 +12,7 @@ use datapath_common::{
 };
 
 use crate::identity::Identity;
-use crate::namespace::{Namespace, eventually};
+use crate::rig::namespace::{Namespace, eventually};
 use crate::underlay::{self, UNDERLAY};
 use crate::workload::{INTERFACE, host_side, link};
 
@@ -89,7 +89,7 @@ impl Host {
             .expect("exists")
             .try_into()
             .expect("a classifier");
-        self.namespace.run(|| {
+        self.namespace.enter(|| {
             // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             program
@@ -100,7 +100,7 @@ impl Host {
 
     /// Creates a workload namespace and attaches it to this host.
     pub(crate) fn workload(&mut self, identity: Identity) -> Namespace {
-        let workload = Namespace::new("workload");
+        let workload = Namespace::without_dad("workload");
         self.interface(&workload, identity, INTERFACE);
         workload
     }
@@ -119,7 +119,7 @@ impl Host {
         self.write_port(identity, ifindex, flags);
         self.attach(interface, "stub_from_endpoint", TcAttachType::Ingress);
         self.attach(interface, "stub_to_endpoint", TcAttachType::Egress);
-        self.namespace.ip(&["link", "set", interface, "up"]);
+        self.namespace.must(&format!("ip link set {interface} up"));
         self.namespace.wait_until_up(interface);
         self.add_flood_port(identity, ifindex);
     }
@@ -190,5 +190,5 @@ fn settings(number: u32) -> Settings {
 
 /// `BPF_F_ADJ_ROOM_DECAP_L3_*` exist from Linux 6.3 on.
 fn supports_decap_l3() -> bool {
-    crate::kernel_is_at_least((6, 3))
+    crate::rig::kernel_is_at_least((6, 3))
 }

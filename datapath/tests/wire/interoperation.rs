@@ -3,8 +3,8 @@
 use crate::host::Host;
 use crate::identity::Identity;
 use crate::linux_vtep;
-use crate::namespace::{Namespace, privileged};
 use crate::open_vswitch::OpenVSwitch;
+use crate::rig::namespace::Namespace;
 use crate::topology::{FAR, ONE};
 use crate::traffic::{echo_sizes, streams};
 use crate::underlay::{A, B, Tunnel, UNDERLAY, configure_underlay, connect_hosts, peer};
@@ -27,7 +27,7 @@ struct Mixed {
 
 impl Mixed {
     fn new(way: Tunnel, switch: impl FnOnce(&Namespace, &str) -> Option<OpenVSwitch>) -> Self {
-        let (a, b) = (Namespace::new("a"), Namespace::new("b"));
+        let (a, b) = (Namespace::without_dad("a"), Namespace::without_dad("b"));
         connect_hosts(&a, &b);
         configure_underlay(&a, A, UNDERLAY);
         let far = create_workload(&b, FAR);
@@ -77,9 +77,6 @@ fn one_way(what: &str, client: &Namespace, server: &Namespace, identity: Identit
 }
 
 fn linux(over_v6: bool) {
-    if !privileged() {
-        return;
-    }
     let mixed = Mixed::new(Tunnel::over(over_v6), |b, port| {
         linux_vtep::set_up(b, over_v6, port);
         None
@@ -100,9 +97,6 @@ fn works_with_linux_vxlan_over_ipv6() {
 }
 
 fn open_vswitch(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
     let mixed = Mixed::new(way, |b, port| {
         // Do this first: a link change can flush the tunnel neighbours of Open vSwitch, which then drops packets.
         b.offload(port, &OFF);

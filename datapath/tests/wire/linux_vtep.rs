@@ -1,7 +1,7 @@
 //! A foreign VTEP: a Linux `vxlan` device in a bridge, with a static FDB.
 
 use crate::identity::VNI;
-use crate::namespace::Namespace;
+use crate::rig::namespace::Namespace;
 use crate::topology::ONE;
 use crate::underlay::{A, B, UNDERLAY, address_text, configure_underlay};
 
@@ -14,48 +14,23 @@ pub(crate) fn set_up(b: &Namespace, over_v6: bool, port: &str) {
     b.sysctl("net/ipv6/conf/default/disable_ipv6", "1");
     b.sysctl(&format!("net/ipv6/conf/{port}/disable_ipv6"), "1");
     let (vni, local, remote) = (VNI.to_string(), address_text(B, over_v6), address_text(A, over_v6));
-    b.ip(&["link", "add", "bridge0", "type", "bridge"]);
-    b.ip(&["link", "set", "bridge0", "type", "bridge", "mcast_snooping", "0"]);
-    let mut device = vec![
-        "link",
-        "add",
-        "vxlan0",
-        "type",
-        "vxlan",
-        "id",
-        &vni,
-        "dstport",
-        PORT,
-        "local",
-        &local,
-        "nolearning",
-    ];
-    if over_v6 {
-        // Fabric sends a zero outer UDP checksum (RFC 6935).
-        device.push("udp6zerocsumrx");
-    }
-    b.ip(&device);
+    b.must("ip link add bridge0 type bridge");
+    b.must("ip link set bridge0 type bridge mcast_snooping 0");
+    // Fabric sends a zero outer UDP checksum (RFC 6935).
+    let checksums = if over_v6 { "udp6zerocsumrx" } else { "" };
+    b.must(&format!(
+        "ip link add vxlan0 type vxlan id {vni} dstport {PORT} local {local} nolearning {checksums}"
+    ));
     for interface in ["vxlan0", port] {
-        b.ip(&["link", "set", interface, "master", "bridge0"]);
-        b.ip(&["link", "set", interface, "up"]);
+        b.must(&format!("ip link set {interface} master bridge0"));
+        b.must(&format!("ip link set {interface} up"));
     }
-    b.ip(&["link", "set", "bridge0", "up"]);
+    b.must("ip link set bridge0 up");
     let mac = ONE.mac_text();
-    b.must("bridge", &["fdb", "add", &mac, "dev", "vxlan0", "master", "static"]);
+    b.must(&format!("bridge fdb add {mac} dev vxlan0 master static"));
     for mac in [mac.as_str(), "00:00:00:00:00:00"] {
-        b.must(
-            "bridge",
-            &[
-                "fdb",
-                "append",
-                mac,
-                "dev",
-                "vxlan0",
-                "dst",
-                &remote,
-                "self",
-                "permanent",
-            ],
-        );
+        b.must(&format!(
+            "bridge fdb append {mac} dev vxlan0 dst {remote} self permanent"
+        ));
     }
 }

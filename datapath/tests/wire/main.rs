@@ -2,23 +2,23 @@
 //! one link, with workloads behind them. This covers what `BPF_PROG_TEST_RUN` cannot: actual redirects, GSO packets,
 //! non-linear frames, and frames that it rejects. It also runs on the old kernels of `tests/kernels`.
 //!
-//! Needs root and iproute2. Without them each test prints SKIPPED, or fails if `CI` or `FABRIC_REQUIRE_PRIVILEGED` is
-//! set.
+//! Needs root and iproute2.
 
 #![expect(clippy::print_stdout, reason = "a test says what it does")]
 
-mod capture;
+#[path = "../rig/mod.rs"]
+#[expect(dead_code, reason = "each suite uses a part of it")]
+mod rig;
+
 mod counter;
 mod device;
 mod host;
 mod identity;
 mod linux_vtep;
-mod namespace;
 mod nested;
 mod open_vswitch;
 mod relay;
 mod tables;
-mod tap;
 mod topology;
 mod traffic;
 mod tshark;
@@ -39,11 +39,3 @@ mod other_kernels;
 mod routed;
 mod scale;
 mod sizes;
-
-/// Whether the running kernel's (major, minor) version is at least `series`.
-fn kernel_is_at_least(series: (u32, u32)) -> bool {
-    let name = nix::sys::utsname::uname().expect("uname cannot fail");
-    let release = name.release().to_string_lossy().into_owned();
-    let mut numbers = release.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= series
-}

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
 use crate::identity::Identity;
-use crate::namespace::{DEADLINE, Namespace, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace};
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::underlay::Tunnel;
 use crate::workload::INTERFACE;
@@ -20,7 +20,7 @@ const MESSAGES: u8 = 20;
 /// Joins the groups and returns one socket per address family.
 fn joins(workload: &Namespace, identity: Identity) -> [UdpSocket; 2] {
     let index = workload.ifindex(INTERFACE);
-    workload.run(|| {
+    workload.enter(|| {
         let v4 = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).expect("the port is free");
         v4.join_multicast_v4(&GROUP4, &identity.v4().into())
             .expect("join the group");
@@ -32,7 +32,7 @@ fn joins(workload: &Namespace, identity: Identity) -> [UdpSocket; 2] {
 
 fn sends(workload: &Namespace, identity: Identity, to: IpAddr) {
     let index = workload.ifindex(INTERFACE);
-    workload.run(|| {
+    workload.enter(|| {
         let (from, to): (SocketAddr, SocketAddr) = match to {
             IpAddr::V4(v4) => ((identity.v4(), 0).into(), (v4, PORT).into()),
             IpAddr::V6(v6) => ((identity.v6(), 0).into(), SocketAddrV6::new(v6, PORT, 0, index).into()),
@@ -70,14 +70,11 @@ fn gets_nothing(what: &str, socket: &UdpSocket) {
 }
 
 fn to_groups(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for workload in [&one, &two, &far] {
         // There is no default route that would cover multicast.
-        workload.ip(&["route", "add", "224.0.0.0/4", "dev", INTERFACE]);
+        workload.must(&format!("ip route add 224.0.0.0/4 dev {INTERFACE}"));
     }
     let members = [(&one, ONE), (&two, TWO), (&far, FAR)];
     let sockets = members.map(|(workload, identity)| joins(workload, identity));

@@ -4,8 +4,8 @@
 use std::net::UdpSocket;
 
 use crate::counter::{Counter, Place};
-use crate::kernel_is_at_least;
-use crate::namespace::{eventually, privileged};
+use crate::rig::kernel_is_at_least;
+use crate::rig::namespace::eventually;
 use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::{echo_sizes, streams_bytes};
 use crate::underlay::{A, Tunnel, UNDERLAY, address_text};
@@ -27,7 +27,7 @@ fn places() -> (Place, Vec<Place>) {
 
 /// Sends non-tunnel datagrams from host B to a closed port on host A.
 fn send_non_tunnel_packets(wire: &Topology, v6: bool) {
-    wire.b.namespace.run(|| {
+    wire.b.namespace.enter(|| {
         let any = if v6 { "[::]:0" } else { "0.0.0.0:0" };
         let socket = UdpSocket::bind(any).expect("bind");
         for _ in 0..PACKETS {
@@ -40,9 +40,6 @@ fn send_non_tunnel_packets(wire: &Topology, v6: bool) {
 
 #[test]
 fn third_party_programs_coexist_on_underlay() {
-    if !privileged() {
-        return;
-    }
     for v6 in [false, true] {
         let mut wire = Topology::new(Tunnel::over(v6));
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
@@ -79,9 +76,6 @@ fn third_party_programs_coexist_on_underlay() {
 
 #[test]
 fn third_party_programs_coexist_on_workload_interface() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     let (before, behind) = places();

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use etherparse::{ArpHardwareId, ArpOperation, ArpPacket, EtherType, PacketBuilder};
 
-use crate::capture::Capture;
 use crate::identity::Identity;
-use crate::namespace::{Namespace, privileged};
 use crate::nested::{INSIDE, nest};
-use crate::tap::Tap;
+use crate::rig::capture::Capture;
+use crate::rig::namespace::Namespace;
+use crate::rig::tap::Tap;
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::echoes;
 use crate::underlay::Tunnel;
@@ -54,7 +54,7 @@ fn arp_request(requester: Identity, target: Identity) -> Vec<u8> {
 /// Sends non-linear frames from `ONE`, a tap, and asserts that the workload `to` receives each.
 fn arrives(wire: &Topology, tap: &mut Tap, to: Identity, workload: &Namespace) {
     for v6 in [false, true] {
-        let socket = workload.run(|| {
+        let socket = workload.enter(|| {
             let address = if v6 { IpAddr::from(to.v6()) } else { to.v4().into() };
             UdpSocket::bind((address, PORT)).expect("bind")
         });
@@ -100,11 +100,8 @@ fn dropped(wire: &Topology) -> u64 {
 }
 
 fn check_tap_frames(in_pieces: bool) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(OVER_IPV4);
-    let mut tap = wire.a.namespace.run(|| Tap::open("tap0", in_pieces));
+    let mut tap = wire.a.namespace.enter(|| Tap::open("tap0", in_pieces));
     wire.a.port(ONE, "tap0", 0);
     let (two, far) = (wire.a.workload(TWO), wire.b.workload(FAR));
     arrives(&wire, &mut tap, TWO, &two);
@@ -176,12 +173,9 @@ fn copied(wire: &Topology, tap: &mut Tap, frame: &[u8], cuts: &[usize], receiver
 /// The copies for a local and a remote workload must contain all parts of the frame.
 #[test]
 fn non_linear_tap_frames_are_flooded() {
-    if !privileged() {
-        return;
-    }
     for way in [Tunnel::over(false), Tunnel::over(true)] {
         let mut wire = Topology::new(way);
-        let mut tap = wire.a.namespace.run(|| Tap::open("tap0", true));
+        let mut tap = wire.a.namespace.enter(|| Tap::open("tap0", true));
         // GRO would pull the headers into the linear part.
         wire.a.namespace.offload("tap0", &["gro", "off"]);
         wire.a.port(ONE, "tap0", 0);
@@ -190,7 +184,7 @@ fn non_linear_tap_frames_are_flooded() {
         wire.b.enable_flooding(0);
         let receivers = workloads
             .each_ref()
-            .map(|workload| workload.run(|| Capture::start(INTERFACE).expect("open a packet socket")));
+            .map(|workload| workload.enter(|| Capture::start(INTERFACE).expect("open a packet socket")));
         for (what, frame) in flooded_frames() {
             for cut in [14, 50, 64, 128] {
                 let label = format!("{way:?}: {what}, cut at {cut}");
@@ -204,11 +198,8 @@ fn non_linear_tap_frames_are_flooded() {
 
 #[test]
 fn truncated_frames_are_dropped() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(OVER_IPV4);
-    let mut tap = wire.a.namespace.run(|| Tap::open("tap0", false));
+    let mut tap = wire.a.namespace.enter(|| Tap::open("tap0", false));
     wire.a.port(ONE, "tap0", 0);
     let _two = wire.a.workload(TWO);
     for frame in [
@@ -229,9 +220,6 @@ fn truncated_frames_are_dropped() {
 /// The packets are already encapsulated, like those of containers inside a workload.
 #[test]
 fn nested_tunnels_are_forwarded() {
-    if !privileged() {
-        return;
-    }
     for way in [Tunnel::over(false), Tunnel::over(true)] {
         let mut wire = Topology::new(way);
         let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::identity::VNI;
-use crate::namespace::{Namespace, eventually, must};
+use crate::rig::namespace::{Namespace, eventually, stdout_of};
 use crate::underlay::{A, B, Tunnel, UNDERLAY, address_text, configure_underlay, mac_text};
 
 const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
@@ -30,7 +30,7 @@ impl OpenVSwitch {
         switch.configure(&["add-br", "outer", "--", "set"], &outer);
         switch.configure(&["add-port", "outer", UNDERLAY], "");
         configure_underlay(b, B, "outer");
-        b.ip(&["link", "set", UNDERLAY, "up"]);
+        b.must(&format!("ip link set {UNDERLAY} up"));
 
         switch.configure(&["add-br", "inner", "--", "set"], "bridge inner datapath_type=netdev");
         let (kind, remote, local) = (
@@ -42,7 +42,7 @@ impl OpenVSwitch {
             "interface tunnel type={kind} options:key={VNI} options:remote_ip=\"{remote}\" options:local_ip=\"{local}\""
         );
         switch.configure(&["add-port", "inner", "tunnel", "--", "set"], &tunnel);
-        b.ip(&["link", "set", port, "up"]);
+        b.must(&format!("ip link set {port} up"));
         switch.configure(&["add-port", "inner", port], "");
         // Set the neighbour statically, because Open vSwitch drops packets while it resolves one.
         switch.control(&["tnl/neigh/set", "outer", &remote, &mac_text(A)]);
@@ -57,7 +57,7 @@ impl OpenVSwitch {
             processes: Vec::new(),
         };
         let path = |name: &str| switch.folder.join(name);
-        must(
+        stdout_of(
             Command::new("ovsdb-tool")
                 .arg("create")
                 .arg(path("conf.db"))
@@ -109,12 +109,12 @@ impl OpenVSwitch {
         command
             .arg(format!("--db=unix:{}", socket.display()))
             .arg("--timeout=30");
-        must(command.args(arguments));
+        stdout_of(command.args(arguments));
     }
 
     fn control(&self, arguments: &[&str]) {
         let socket: &Path = &self.folder.join("switch.ctl");
-        must(Command::new("ovs-appctl").arg("-t").arg(socket).args(arguments));
+        stdout_of(Command::new("ovs-appctl").arg("-t").arg(socket).args(arguments));
     }
 }
 

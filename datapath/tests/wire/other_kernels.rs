@@ -11,7 +11,7 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, listen, socket,
 };
 
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::underlay::Tunnel;
 use crate::workload::INTERFACE;
@@ -32,7 +32,7 @@ fn sctp(address: IpAddr) -> OwnedFd {
 }
 
 fn listens(server: &Namespace, address: IpAddr, port: u16) -> TcpListener {
-    server.run(|| {
+    server.enter(|| {
         let socket = sctp(address);
         let to = SockaddrStorage::from(SocketAddr::new(address, port));
         bind(socket.as_raw_fd(), &to).expect("bind");
@@ -43,7 +43,7 @@ fn listens(server: &Namespace, address: IpAddr, port: u16) -> TcpListener {
 
 /// Tries to establish an SCTP association.
 fn connects(client: &Namespace, address: IpAddr, port: u16) -> nix::Result<TcpStream> {
-    client.run(|| {
+    client.enter(|| {
         let socket = sctp(address);
         let stream = TcpStream::from(socket);
         // For SCTP, the write timeout also limits `connect`.
@@ -101,9 +101,6 @@ fn allows_port(port: u16) -> Rule {
 #[test]
 #[ignore = "needs a kernel with SCTP: tests/kernels/run.sh runs it"]
 fn policy_filters_sctp_by_port() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
     for host in [&mut wire.a, &mut wire.b] {
         host.rules(&[allows_port(OPEN)]);
@@ -140,32 +137,17 @@ fn policy_filters_sctp_by_port() {
 #[test]
 #[ignore = "needs a kernel with 802.1Q: tests/kernels/run.sh runs it"]
 fn vlan_tagged_frames_are_dropped() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
     let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));
     for (workload, address) in [(&one, "10.9.0.1/24"), (&two, "10.9.0.2/24"), (&far, "10.9.0.9/24")] {
-        workload.ip(&[
-            "link", "add", "link", INTERFACE, "name", "tagged", "type", "vlan", "id", "5",
-        ]);
-        workload.ip(&["addr", "add", address, "dev", "tagged"]);
-        workload.ip(&["link", "set", "tagged", "up"]);
+        workload.must(&format!("ip link add link {INTERFACE} name tagged type vlan id 5"));
+        workload.must(&format!("ip addr add {address} dev tagged"));
+        workload.must("ip link set tagged up");
     }
     for (to, identity) in [("10.9.0.2", TWO), ("10.9.0.9", FAR)] {
         // A static neighbour makes the ping send an IP packet, not just an ARP request.
         let mac = identity.mac_text();
-        one.ip(&[
-            "neigh",
-            "replace",
-            to,
-            "lladdr",
-            &mac,
-            "dev",
-            "tagged",
-            "nud",
-            "permanent",
-        ]);
+        one.must(&format!("ip neigh replace {to} lladdr {mac} dev tagged nud permanent"));
         let before = wire.a.dropped(ONE, "ether_type");
         let ping = one.command("ping").args(["-n", "-c", "1", "-W", "1", to]).output();
         assert!(!ping.expect("iputils-ping is installed").status.success(), "{to}");

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::capture::Capture;
-use crate::namespace::Namespace;
+use crate::rig::capture::Capture;
+use crate::rig::namespace::Namespace;
 
 /// Fault rates, per thousand frames.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +36,7 @@ pub(crate) fn while_relayed<T>(
     done: &RelayStats,
     work: impl FnOnce() -> T,
 ) -> T {
-    let ends = || interfaces.map(|name| namespace.run(|| Capture::start(name).expect("open a packet socket")));
+    let ends = || interfaces.map(|name| namespace.enter(|| Capture::start(name).expect("open a packet socket")));
     let ([left, right], [from_left, from_right]) = (ends(), ends());
     let over = AtomicBool::new(false);
     thread::scope(|scope| {

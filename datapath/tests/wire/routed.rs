@@ -9,8 +9,8 @@ use nix::libc;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 
 use crate::identity::Identity;
-use crate::namespace::{DEADLINE, Namespace, eventually, privileged};
 use crate::nested::{INSIDE, nest};
+use crate::rig::namespace::{DEADLINE, Namespace, eventually};
 use crate::tables::router_identity;
 use crate::topology::{ONE, Topology};
 use crate::traffic::{echo_sizes, streams};
@@ -42,7 +42,7 @@ impl Routed {
             for address in router_identity(network).addresses() {
                 let family = if address.is_ipv4() { "-4" } else { "-6" };
                 let via = address.to_string();
-                workload.ip(&[family, "route", "add", "default", "via", &via, "dev", INTERFACE]);
+                workload.must(&format!("ip {family} route add default via {via} dev {INTERFACE}"));
             }
         }
         Self { wire, one, far }
@@ -55,7 +55,7 @@ impl Routed {
 
 /// A UDP socket connected to `to`, with fragmentation disabled.
 fn connected(from: &Namespace, to: SocketAddr) -> UdpSocket {
-    from.run(|| {
+    from.enter(|| {
         let any: IpAddr = if to.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).expect("bind");
         socket.connect(to).expect("there is a route");
@@ -118,9 +118,6 @@ fn finish_checksums(wire: &Routed, finish: bool) {
 
 #[test]
 fn path_mtu_is_discovered_through_the_router() {
-    if !privileged() {
-        return;
-    }
     for (way, finished) in [Tunnel::over(false), Tunnel::over(true).geneve()]
         .into_iter()
         .zip(COMPLETE_CHECKSUMS)
@@ -147,9 +144,6 @@ fn path_mtu_is_discovered_through_the_router() {
 /// The kernel marks the packets of a nested tunnel as already encapsulated.
 #[test]
 fn path_mtu_is_discovered_in_nested_tunnel() {
-    if !privileged() {
-        return;
-    }
     for (here, there) in ONE.addresses().into_iter().zip(BEHIND_ROUTER.addresses()) {
         let headers = if here.is_ipv4() { 50 } else { 70 };
         let (large, fits) = (MTU as usize - headers, SMALL_MTU - headers);
@@ -171,7 +165,7 @@ fn path_mtu_is_discovered_in_nested_tunnel() {
 
 /// A counter of ICMP messages that a stack received.
 fn received(by: &Namespace, name: &str) -> u64 {
-    let table = by.run(|| std::fs::read_to_string("/proc/thread-self/net/snmp").expect("its counters"));
+    let table = by.enter(|| std::fs::read_to_string("/proc/thread-self/net/snmp").expect("its counters"));
     let rows: Vec<Vec<&str>> = table
         .lines()
         .filter(|line| line.starts_with("Icmp:"))
@@ -184,9 +178,6 @@ fn received(by: &Namespace, name: &str) -> u64 {
 /// The short packet is a TCP SYN, which every connection starts with.
 #[test]
 fn icmp_errors_for_short_packets_reach_nested_tunnel() {
-    if !privileged() {
-        return;
-    }
     for finished in COMPLETE_CHECKSUMS {
         let wire = Routed::new(Tunnel::over(false), SMALL_MTU);
         finish_checksums(&wire, finished);
@@ -197,24 +188,17 @@ fn icmp_errors_for_short_packets_reach_nested_tunnel() {
         );
         // Only TCP enters the tunnel, whose MTU is too small for IPv6. With TTL 1, every packet expires at the router.
         let [_, there] = INSIDE.map(|address| address.to_string());
-        let neighbour = [
-            "neigh",
-            "replace",
-            &there,
-            "lladdr",
-            "02:00:00:00:00:01",
-            "dev",
-            "inside0",
-        ];
-        wire.one.ip(&neighbour);
+        wire.one.must(&format!(
+            "ip neigh replace {there} lladdr 02:00:00:00:00:01 dev inside0"
+        ));
         let error_count = || received(&wire.one, "InTimeExcds") + received(&wire.one, "InCsumErrors");
         let before = error_count();
-        wire.one.ip(&["link", "set", "inside0", "type", "vxlan", "ttl", "1"]);
+        wire.one.must("ip link set inside0 type vxlan ttl 1");
         let to = SocketAddr::new(INSIDE[1].into(), 9);
         eventually("the router's ICMP error arrives", || {
             let connected = wire
                 .one
-                .run(|| TcpStream::connect_timeout(&to, Duration::from_millis(100)));
+                .enter(|| TcpStream::connect_timeout(&to, Duration::from_millis(100)));
             assert!(connected.is_err());
             error_count() > before
         });
@@ -267,9 +251,6 @@ fn error_of(socket: &UdpSocket) -> Option<(IpAddr, u8)> {
 
 #[test]
 fn traceroute_shows_router_and_destination() {
-    if !privileged() {
-        return;
-    }
     let wire = Routed::new(Tunnel::over(false), SMALL_MTU);
     for finished in COMPLETE_CHECKSUMS {
         finish_checksums(&wire, finished);

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use etherparse::{ArpHardwareId, ArpOperation, ArpPacket, EtherType, PacketBuilder};
 
-use crate::capture::Capture;
 use crate::identity::Identity;
-use crate::namespace::privileged;
-use crate::tap::Tap;
+use crate::rig::capture::Capture;
+use crate::rig::tap::Tap;
 use crate::topology::{FAR, ONE, Topology};
 use crate::traffic::exchange;
 use crate::underlay::{A, B, Tunnel, UNDERLAY};
@@ -70,11 +69,8 @@ fn others() -> impl Iterator<Item = Identity> {
 
 #[test]
 fn ten_thousand_endpoints_are_resolved_and_reached() {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(Tunnel::over(false));
-    let mut tap = wire.a.namespace.run(|| Tap::open("tap0", false));
+    let mut tap = wire.a.namespace.enter(|| Tap::open("tap0", false));
     wire.a.port(ONE, "tap0", 0);
     for identity in others() {
         wire.a.remote(identity, B);
@@ -100,7 +96,7 @@ fn ten_thousand_endpoints_are_resolved_and_reached() {
     let wires_end = wire
         .b
         .namespace
-        .run(|| Capture::start(UNDERLAY).expect("open a packet socket"));
+        .enter(|| Capture::start(UNDERLAY).expect("open a packet socket"));
     for v6 in [false, true] {
         let mut missing: BTreeSet<[u8; 6]> = others().map(Identity::mac).collect();
         for identity in others() {

@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd as _;
 
 use nix::libc;
 
-use crate::namespace::{DEADLINE, Namespace, privileged};
+use crate::rig::namespace::{DEADLINE, Namespace};
 use crate::topology::{FAR, ONE, TWO, Topology};
 use crate::traffic::echo_sizes;
 use crate::underlay::{Tunnel, UNDERLAY};
@@ -20,9 +20,6 @@ fn headers(address: IpAddr) -> usize {
 }
 
 fn every_size(way: Tunnel) {
-    if !privileged() {
-        return;
-    }
     let mut wire = Topology::new(way);
     let (one, far) = (wire.a.workload(ONE), wire.b.workload(FAR));
     for offloads in [true, false] {
@@ -59,11 +56,11 @@ fn all_datagram_sizes_pass_over_geneve_ipv6() {
 /// Sends `count` datagrams of `size` bytes and a shorter final one in one call, and checks that each arrives
 /// separately.
 fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize, count: usize) {
-    let receiver = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let receiver = server.enter(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
     receiver.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     let to = receiver.local_addr().expect("local address");
     let sent: Vec<u8> = (0..size * count + 1).map(|byte| (byte >> 8 ^ byte) as u8).collect();
-    client.run(|| {
+    client.enter(|| {
         let any: IpAddr = if address.is_ipv4() {
             [0; 4].into()
         } else {
@@ -94,9 +91,6 @@ fn segments(client: &Namespace, server: &Namespace, address: IpAddr, size: usize
 
 #[test]
 fn udp_gso_arrives_as_separate_datagrams() {
-    if !privileged() {
-        return;
-    }
     for way in [Tunnel::over(false), Tunnel::over(true), Tunnel::over(true).geneve()] {
         let mut wire = Topology::new(way);
         let (one, two, far) = (wire.a.workload(ONE), wire.a.workload(TWO), wire.b.workload(FAR));

@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::identity::Identity;
-use crate::namespace::Namespace;
+use crate::rig::namespace::Namespace;
 use crate::underlay::{A, B, Tunnel, UNDERLAY, configure_underlay, connect_hosts, peer};
 
 /// The workloads: two at host A, one at host B.
@@ -18,7 +18,7 @@ pub(crate) struct Topology {
 
 impl Topology {
     pub(crate) fn new(way: Tunnel) -> Self {
-        let (a, b) = (Namespace::new("a"), Namespace::new("b"));
+        let (a, b) = (Namespace::without_dad("a"), Namespace::without_dad("b"));
         connect_hosts(&a, &b);
         Self::of(way, a, b)
     }

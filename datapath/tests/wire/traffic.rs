@@ -8,7 +8,7 @@ use std::thread;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::identity::Identity;
-use crate::namespace::{DEADLINE, Namespace};
+use crate::rig::namespace::{DEADLINE, Namespace};
 
 /// Bytes per TCP stream: enough for many GSO packets.
 pub(crate) const STREAM: usize = 2 << 20;
@@ -25,7 +25,7 @@ pub(crate) fn echo_sizes(
     address: IpAddr,
     sizes: impl IntoIterator<Item = usize> + Send,
 ) {
-    let socket = server.run(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let socket = server.enter(|| UdpSocket::bind(SocketAddr::new(address, 0)).expect("bind"));
     let to = socket.local_addr().expect("local address");
     socket.set_read_timeout(Some(DEADLINE)).expect("nonzero timeout");
     let sizes: Vec<usize> = sizes.into_iter().collect();
@@ -39,7 +39,7 @@ pub(crate) fn echo_sizes(
                 socket.send_to(&buffer[..length], from).expect("send the reply");
             }
         });
-        client.run(|| {
+        client.enter(|| {
             let any: IpAddr = if address.is_ipv4() {
                 [0; 4].into()
             } else {
@@ -70,12 +70,12 @@ pub(crate) fn streams(client: &Namespace, server: &Namespace, address: IpAddr) {
 
 /// Sends a TCP stream of `bytes` bytes and checks that it arrives intact.
 pub(crate) fn streams_bytes(client: &Namespace, server: &Namespace, address: IpAddr, bytes: usize) {
-    let listener = server.run(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
+    let listener = server.enter(|| TcpListener::bind(SocketAddr::new(address, 0)).expect("bind"));
     let to = listener.local_addr().expect("local address");
     let sent: Vec<u8> = (0..bytes).map(|byte| (byte >> 16 ^ byte >> 8 ^ byte) as u8).collect();
     thread::scope(|scope| {
         let receiver = scope.spawn(|| received(&listener));
-        client.run(|| {
+        client.enter(|| {
             let mut stream = TcpStream::connect_timeout(&to, DEADLINE).expect("connect");
             stream.set_write_timeout(Some(DEADLINE)).expect("nonzero timeout");
             stream.write_all(&sent).expect("send");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::namespace::must;
+use crate::rig::namespace::stdout_of;
 
 /// The fields printed per frame: protocols, severity and text of the expert info, and each checksum's status.
 const FIELDS: [&str; 8] = [
@@ -88,7 +88,7 @@ pub(crate) fn dissect(frames: &[Vec<u8>]) -> Vec<Dissected> {
 
 /// Dissects frames and verifies the `checked` checksums. ICMP checksums are always verified.
 fn dissect_by(frames: &[Vec<u8>], checked: &[&str]) -> Vec<Dissected> {
-    let file = std::env::temp_dir().join(format!("{}.pcap", crate::namespace::unique("capture")));
+    let file = std::env::temp_dir().join(format!("capture-{}.pcap", crate::rig::namespace::unique()));
     fs::write(&file, pcap(frames)).expect("files can be written");
     let mut command = Command::new("tshark");
     command
@@ -105,7 +105,7 @@ fn dissect_by(frames: &[Vec<u8>], checked: &[&str]) -> Vec<Dissected> {
     for preference in checked.iter().chain(&PREFERENCES) {
         command.args(["-o", preference]);
     }
-    let text = must(&mut command);
+    let text = stdout_of(&mut command);
     fs::remove_file(&file).expect("it was written");
     let read: Vec<Dissected> = text.lines().map(read).collect();
     assert_eq!(read.len(), frames.len(), "each frame is a line");

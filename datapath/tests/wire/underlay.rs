@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 
 use datapath_common::{PEER_RESOLVED, Peer, mapped};
 
-use crate::namespace::{Namespace, ip};
+use crate::rig::namespace::{Namespace, must};
 
 /// The underlay interface of every host.
 pub(crate) const UNDERLAY: &str = "underlay0";
@@ -64,19 +64,20 @@ pub(crate) fn mac_text(host: u32) -> String {
 
 /// Connects two namespaces with a veth pair that has no addresses yet.
 pub(crate) fn connect_hosts(a: &Namespace, b: &Namespace) {
-    ip(&[
-        "link", "add", UNDERLAY, "netns", &a.name, "type", "veth", "peer", "name", UNDERLAY, "netns", &b.name,
-    ]);
+    must(&format!(
+        "ip link add {UNDERLAY} netns {} type veth peer name {UNDERLAY} netns {}",
+        a.name, b.name
+    ));
 }
 
 /// Configures the addresses and MTU of a host's underlay interface and sets it up.
 pub(crate) fn configure_underlay(namespace: &Namespace, host: u32, interface: &str) {
     let (mac, mtu) = (mac_text(host), UNDERLAY_MTU.to_string());
-    namespace.ip(&["link", "set", interface, "address", &mac, "mtu", &mtu]);
-    namespace.ip(&["addr", "add", &format!("192.0.2.{host}/24"), "dev", interface]);
+    namespace.must(&format!("ip link set {interface} address {mac} mtu {mtu}"));
+    namespace.must(&format!("ip addr add 192.0.2.{host}/24 dev {interface}"));
     let v6 = format!("{}/64", Ipv6Addr::from(v6(host)));
-    namespace.ip(&["addr", "add", &v6, "dev", interface, "nodad"]);
-    namespace.ip(&["link", "set", interface, "up"]);
+    namespace.must(&format!("ip addr add {v6} dev {interface} nodad"));
+    namespace.must(&format!("ip link set {interface} up"));
 }
 
 /// The `PEERS` entry for host `to` on host `from`.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::identity::Identity;
-use crate::namespace::Namespace;
+use crate::rig::namespace::Namespace;
 
 /// The MTU of workload interfaces.
 pub(crate) const MTU: u32 = 1400;
@@ -17,7 +17,7 @@ pub(crate) fn host_side(identity: Identity) -> String {
 
 /// Creates a workload namespace and links it to a host. The host's end stays down.
 pub(crate) fn create_workload(host: &Namespace, identity: Identity) -> Namespace {
-    let workload = Namespace::new("workload");
+    let workload = Namespace::without_dad("workload");
     link(host, &workload, identity, INTERFACE);
     workload
 }
@@ -25,23 +25,11 @@ pub(crate) fn create_workload(host: &Namespace, identity: Identity) -> Namespace
 /// Connects a workload to a host with a veth pair. The host's end stays down.
 pub(crate) fn link(host: &Namespace, workload: &Namespace, identity: Identity, interface: &str) {
     let (host_side, mac, mtu) = (host_side(identity), identity.mac_text(), MTU.to_string());
-    host.ip(&[
-        "link",
-        "add",
-        &host_side,
-        "type",
-        "veth",
-        "peer",
-        "name",
-        interface,
-        "address",
-        &mac,
-        "mtu",
-        &mtu,
-        "netns",
-        &workload.name,
-    ]);
-    workload.ip(&["link", "set", interface, "up"]);
+    host.must(&format!(
+        "ip link add {host_side} type veth peer name {interface} address {mac} mtu {mtu} netns {}",
+        workload.name
+    ));
+    workload.must(&format!("ip link set {interface} up"));
     for address in identity.addresses() {
         add_address(workload, interface, address);
     }
@@ -50,7 +38,7 @@ pub(crate) fn link(host: &Namespace, workload: &Namespace, identity: Identity, i
 /// Gives an interface an address of a /16 or a /64.
 pub(crate) fn add_address(namespace: &Namespace, interface: &str, address: IpAddr) {
     match address {
-        IpAddr::V4(v4) => namespace.ip(&["addr", "add", &format!("{v4}/16"), "dev", interface]),
-        IpAddr::V6(v6) => namespace.ip(&["addr", "add", &format!("{v6}/64"), "dev", interface, "nodad"]),
-    }
+        IpAddr::V4(v4) => namespace.must(&format!("ip addr add {v4}/16 dev {interface}")),
+        IpAddr::V6(v6) => namespace.must(&format!("ip addr add {v6}/64 dev {interface} nodad")),
+    };
 }

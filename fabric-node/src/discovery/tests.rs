@@ -27,18 +27,6 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    /// Whether etcd is installed. If not, prints that the test is skipped, or panics in CI.
-    fn is_installed(test: &str) -> bool {
-        if Command::new("etcd").arg("--version").output().is_ok() {
-            return true;
-        }
-        let required = ["CI", "FABRIC_REQUIRE_PRIVILEGED"];
-        let required = required.iter().any(|name| std::env::var_os(name).is_some());
-        assert!(!required, "{test} needs Debian's etcd-server");
-        eprintln!("SKIPPED {test}: there is no etcd (Debian's etcd-server)");
-        false
-    }
-
     /// Starts an etcd with the user `fabric`, who has access to `/fabric/` only.
     async fn start(number: u8) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
@@ -194,9 +182,6 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_discover_each_other_and_survive_etcd_outage() {
-    if !Etcd::is_installed("nodes_discover_each_other_and_survive_etcd_outage") {
-        return;
-    }
     let mut etcd = Etcd::start(1).await;
     let mut one = Node::start(etcd.config_for("fabric"), registration(1));
     one.wait_for_hints(&[&registration(1)]).await;
@@ -246,9 +231,6 @@ async fn nodes_discover_each_other_and_survive_etcd_outage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_errors_raise_an_alarm_with_the_reason() {
-    if !Etcd::is_installed("access_errors_raise_an_alarm_with_the_reason") {
-        return;
-    }
     let etcd = Etcd::start(2).await;
     let mut unauthorized = Node::start(etcd.config_for("nobody"), registration(1));
     unauthorized

@@ -17,13 +17,7 @@ const OBJECTS: &str = "{kind: Domain, name: red}
 
 #[test]
 fn an_undecodable_object_keeps_the_installed_state() {
-    if !nix::unistd::geteuid().is_root() {
-        assert!(
-            std::env::var_os("FABRIC_REQUIRE_PRIVILEGED").is_none(),
-            "this test needs root"
-        );
-        return eprintln!("SKIPPED: this test needs root");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let isolated = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
         assert!(sh(

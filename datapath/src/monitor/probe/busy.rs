@@ -134,7 +134,6 @@ mod tests {
 
     use super::*;
     use crate::bpf::object::OBJECT;
-    use crate::sim::privileged::privileged;
 
     fn remote(number: u32) -> Ipv4Addr {
         Ipv4Addr::from(0x0a00_0000 + number)
@@ -204,9 +203,6 @@ mod tests {
 
     #[test]
     fn peers_are_ranked_by_active_flows_in_both_directions() {
-        if !privileged("peers_are_ranked_by_active_flows_in_both_directions") {
-            return;
-        }
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
         let mut busy = BusyPeers::of(map(FLOWS), map(PEERS)).expect("the sizes agree");
@@ -244,9 +240,6 @@ mod tests {
 
     #[test]
     fn removed_peer_is_ignored() {
-        if !privileged("removed_peer_is_ignored") {
-            return;
-        }
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let map = |name| ebpf.map(name).expect("a map");
         let mut busy = BusyPeers::of(map(FLOWS), map(PEERS)).expect("the sizes agree");

@@ -4,7 +4,6 @@ use datapath_common::{Hop, MemberKey, Route, RouteKey, mapped};
 
 use super::*;
 use crate::bpf::object::OBJECT;
-use crate::sim::privileged::privileged;
 
 fn hop(index: u32) -> (MemberKey, Hop) {
     let hop = Hop {
@@ -37,9 +36,6 @@ fn elements<K: Pod, V: Pod>(ebpf: &aya::Ebpf, name: &'static str, has_batches: b
 
 #[test]
 fn elements_are_written_read_and_removed_with_and_without_batches() {
-    if !privileged("elements_are_written_read_and_removed_with_and_without_batches") {
-        return;
-    }
     for has_batches in [true, false] {
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let hops: MapHandle<MemberKey, Hop> = elements(&ebpf, "HOPS", has_batches);
@@ -64,9 +60,6 @@ fn elements_are_written_read_and_removed_with_and_without_batches() {
 
 #[test]
 fn a_trie_is_read_and_written() {
-    if !privileged("a_trie_is_read_and_written") {
-        return;
-    }
     for has_batches in [true, false] {
         let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
         let routes: MapHandle<Key<RouteKey>, Route> = elements(&ebpf, "ROUTES", has_batches);
@@ -85,9 +78,6 @@ fn a_trie_is_read_and_written() {
 
 #[test]
 fn full_map_is_reported_and_earlier_entries_remain() {
-    if !privileged("full_map_is_reported_and_earlier_entries_remain") {
-        return;
-    }
     for has_batches in [true, false] {
         let mut loader = EbpfLoader::new();
         loader.map_max_entries("HOPS", 100).map_max_entries("ROUTES", 10);
@@ -122,9 +112,6 @@ fn full_map_is_reported_and_earlier_entries_remain() {
 
 #[test]
 fn mismatched_key_or_value_size_is_refused() {
-    if !privileged("mismatched_key_or_value_size_is_refused") {
-        return;
-    }
     let ebpf = EbpfLoader::new().load(OBJECT).expect("create the maps");
     let map = ebpf.map("HOPS").expect("a map");
     assert!(matches!(

@@ -98,15 +98,12 @@ fn generator_covers_all_verdicts_and_drop_reasons() {
 #[test]
 fn programs_match_the_model() {
     let packets = packets();
-    if !crate::harness::privileged() {
-        return;
-    }
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     // Use one thread for short runs: loading the programs costs as much as tens of thousands of packets.
     let threads = if packets > PACKETS { cores } else { 1 };
     let seed = seed();
     let part = || {
-        let mut kernel = programs::Kernel::new(packets <= DEBUG_RUN_PACKETS).expect("privileged");
+        let mut kernel = programs::Kernel::new(packets <= DEBUG_RUN_PACKETS);
         let statistics = run::run(&seed, packets.div_ceil(threads), &mut kernel);
         kernel.release();
         statistics

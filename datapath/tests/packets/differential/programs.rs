@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::IpAddr;
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use overlay::name::{DomainName, EndpointName};
 use crate::chain::{self, TestFunction};
 use crate::fixtures;
 use crate::harness::{Context, Harness};
-use crate::namespace::must;
+use crate::rig::namespace::must;
 
 use super::change::Changed;
 use super::comparison::{Copies, Observed, Setting};
@@ -62,17 +61,17 @@ pub(crate) struct Kernel {
 }
 
 impl Kernel {
-    /// Takes an instance from the pool or loads one. Returns `None` without privileges.
-    pub(crate) fn new(careful: bool) -> Option<Self> {
+    /// Takes an instance from the pool or loads one.
+    pub(crate) fn new(careful: bool) -> Self {
         let idle = IDLE.lock().expect("lock poisoned").pop();
         if let Some(kernel) = &idle {
             setns(&kernel.namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
         }
-        let kernel = idle.map_or_else(Self::load, Some)?;
-        Some(Self {
+        let kernel = idle.unwrap_or_else(Self::load);
+        Self {
             checks_every_packet: careful,
             ..kernel
-        })
+        }
     }
 
     /// Returns the instance to the pool.
@@ -80,9 +79,9 @@ impl Kernel {
         IDLE.lock().expect("lock poisoned").push(self);
     }
 
-    fn load() -> Option<Self> {
+    fn load() -> Self {
         let namespace = namespace();
-        let mut bench = Harness::small()?;
+        let mut bench = Harness::small();
         let chain = chain::install_chain(&mut bench, 0, &[(&TestFunction::of("picky", functions::PROGRAM), 0)]);
         let [v4, v6] = tunnel_ends(HERE);
         let (IpAddr::V4(ipv4), IpAddr::V6(ipv6)) = (v4, v6) else {
@@ -99,7 +98,7 @@ impl Kernel {
             connections: datapath::CONNECTIONS_MAX,
         };
         let maps = MapWriter::open(bench.loaded(), &config).expect("the maps are those of this build");
-        Some(Self {
+        Self {
             harness: bench,
             maps,
             chain,
@@ -107,7 +106,7 @@ impl Kernel {
             counts: Counts::default(),
             port: None,
             checks_every_packet: false,
-        })
+        }
     }
 
     /// Writes the settings of this host.
@@ -389,7 +388,7 @@ fn connections(harness: &mut Harness, packet: &[u8]) -> Vec<(&'static str, Conne
 /// A domain that reuses a local ID must not inherit its state.
 #[test]
 fn releasing_local_id_clears_fragment_state() {
-    let Some(mut kernel) = Kernel::new(false) else { return };
+    let mut kernel = Kernel::new(false);
     let nothing = World::empty_domain(0);
     let no_peer = |_, _| unreachable!("it has no hosts");
     let applied = kernel.maps.apply(&nothing, &BTreeMap::new(), no_peer);
@@ -445,7 +444,7 @@ fn namespace() -> File {
         "link set far up",
         "link set underlay up",
     ] {
-        must(Command::new("ip").args(arguments.split(' ')));
+        must(&format!("ip {arguments}"));
     }
     File::open("/proc/thread-self/ns/net").expect("exists")
 }

@@ -79,7 +79,7 @@ pub(crate) struct Scene<'a> {
 
 /// Runs a script once for each IP version and encapsulation.
 pub(crate) fn play(scene: impl Fn(&mut Scene<'_>)) {
-    let Some(mut kernel) = Kernel::new(true) else { return };
+    let mut kernel = Kernel::new(true);
     for (v4, encapsulation) in VARIANTS {
         let world = World::of((0..3).map(|number| plan(number, encapsulation)).collect());
         let programs: &mut dyn Programs = &mut kernel;

@@ -40,12 +40,12 @@ pub(super) struct Received {
 }
 
 impl Cluster {
-    pub(super) fn load() -> Option<Self> {
-        Some(Self {
-            hosts: HOSTS.into_iter().map(host).collect::<Option<_>>()?,
+    pub(super) fn load() -> Self {
+        Self {
+            hosts: HOSTS.into_iter().map(host).collect(),
             domains: Vec::new(),
             cached: 0,
-        })
+        }
     }
 
     /// Installs the domains and forgets all connections.
@@ -228,9 +228,9 @@ fn ifindex(plan: &Plan, endpoint: &Endpoint) -> u32 {
     (FIRST_IFINDEX + 100 * plan.number + usize::from(endpoint.number)) as u32
 }
 
-fn host(number: u8) -> Option<(Harness, MapWriter)> {
+fn host(number: u8) -> (Harness, MapWriter) {
     let (mut harness, own, [ipv4, ipv6]) = (
-        Harness::small()?,
+        Harness::small(),
         vtep(number, true, true),
         tunnel_ends(number).map(address),
     );
@@ -286,5 +286,5 @@ fn host(number: u8) -> Option<(Harness, MapWriter)> {
         connections: datapath::CONNECTIONS_MAX,
     };
     let maps = MapWriter::open(harness.loaded(), &config).unwrap();
-    Some((harness, maps))
+    (harness, maps)
 }

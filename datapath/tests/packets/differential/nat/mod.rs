@@ -31,7 +31,7 @@ struct Run<'a> {
 
 #[test]
 fn programs_translate_like_the_model() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     let (mut rng, mut drops) = (Rng::from_seed(super::seed().into_inner()), BTreeSet::new());
     for (mode, underlay_v4) in ["host", "nat", "routed"]
         .into_iter()
@@ -82,7 +82,7 @@ fn programs_translate_like_the_model() {
 
 #[test]
 fn mid_stream_packet_of_a_migrated_client_gets_its_reply() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     let through_snat = outbound(&cluster, 50_000);
     let to_load_balancer = Flow {
@@ -98,7 +98,7 @@ fn mid_stream_packet_of_a_migrated_client_gets_its_reply() {
 
 #[test]
 fn scan_above_its_rate_evicts_no_other_translation() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     let waiting = outbound(&cluster, 50_000);
     let received = cluster
@@ -119,7 +119,7 @@ fn scan_above_its_rate_evicts_no_other_translation() {
 
 #[test]
 fn domain_above_its_rate_adds_no_choices() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     let query = |cluster: &mut Cluster, port| {
         let flow = Flow {
@@ -138,7 +138,7 @@ fn domain_above_its_rate_adds_no_choices() {
 /// Both ends may close at the same moment, and conntrack may then see only one FIN.
 #[test]
 fn port_of_a_half_closed_connection_to_a_load_balancer_is_kept() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     for port in 50_000..50_010 {
         let sent = Flow {
@@ -157,7 +157,7 @@ fn port_of_a_half_closed_connection_to_a_load_balancer_is_kept() {
 /// During a failover the SYN-ACK may leave through another gateway node, so this one learns nothing from it.
 #[test]
 fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     let flows = (40_000..40_020).map(to_external_service);
     let mut send = |flow: &Flow, shape| cluster.send(flow, shape).map(|it| parse(it.party, &it.packet));
@@ -175,7 +175,7 @@ fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
 /// The load balancer still has backends, so `no_backend` would mislead.
 #[test]
 fn packet_for_a_backend_that_has_left_counts_as_not_here() {
-    let Some(mut cluster) = Cluster::load() else { return };
+    let mut cluster = Cluster::load();
     cluster.reset("nat", true);
     cluster.remove_remote_backends();
     let drops = (40_000..40_020).filter_map(|port| cluster.send(&to_external_service(port), Shape::Syn).err());

@@ -30,6 +30,11 @@ impl Tap {
         Self(create_tap(name, flags))
     }
 
+    /// Opens a tap of the calling thread's namespace, as a hypervisor does that was given its name.
+    pub(crate) fn open_existing(name: &str) -> Self {
+        Self(attach(name, IFF_TAP | IFF_NO_PI))
+    }
+
     /// Sends a frame in pieces, cut at these offsets.
     pub(crate) fn send(&mut self, frame: &[u8], cuts: &[usize]) -> io::Result<()> {
         let mut pieces = Vec::new();
@@ -70,6 +75,10 @@ pub(crate) fn create_tap(name: &str, flags: i32) -> File {
         // This fails if the tap has gone meanwhile.
         let _ = Command::new("ip").args(["link", "delete", name]).output();
     }
+    attach(name, flags)
+}
+
+fn attach(name: &str, flags: i32) -> File {
     let file = OpenOptions::new()
         .read(true)
         .write(true)

@@ -1,5 +1,6 @@
 //! Uniquely named network namespaces that are deleted on drop, and helpers to run commands in them.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -12,43 +13,35 @@ use nix::sched::{CloneFlags, setns};
 /// The timeout for waiting on a condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Returns whether the test runs as root. If not, prints SKIPPED, or panics if privileged tests are required.
-pub(crate) fn privileged(test: &str) -> bool {
-    if nix::unistd::geteuid().is_root() {
-        return true;
-    }
-    let required = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]
-        .iter()
-        .any(|name| std::env::var_os(name).is_some());
-    assert!(!required, "{test} needs root, and privileged tests are required here");
-    eprintln!("SKIPPED {test}: it needs root");
-    false
-}
-
 /// Returns an ID that is unique among the tests running on this machine.
 pub(crate) fn unique() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
+/// A command from a line of words.
+fn command(line: &str) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(words.next().expect("a program"));
+    command.args(words);
+    command
+}
+
 /// Runs a command to completion.
 pub(crate) fn run(line: &str) -> Output {
-    let mut words = line.split_whitespace();
-    let program = words.next().expect("a program");
-    Command::new(program)
-        .args(words)
-        .output()
-        .unwrap_or_else(|e| panic!("{line}: {e}"))
+    command(line).output().unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
 /// Runs a command, asserts that it succeeds and returns its stdout.
 pub(crate) fn must(line: &str) -> String {
-    let output = run(line);
-    assert!(
-        output.status.success(),
-        "{line}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    stdout_of(&mut command(line))
+}
+
+/// Like [`must`], for arguments that may contain spaces.
+pub(crate) fn stdout_of(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {errors}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -59,7 +52,7 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let end = now() + DEADLINE;
     while !condition() {
         assert!(now() < end, "{what}: not within {DEADLINE:?}");
-        std::thread::park_timeout(Duration::from_millis(20));
+        std::thread::park_timeout(Duration::from_millis(10));
     }
 }
 
@@ -76,8 +69,19 @@ impl Namespace {
         Self::named(format!("host{}-{role}", unique()))
     }
 
+    /// Creates a namespace whose addresses can be used at once, because it skips duplicate address detection.
+    pub(crate) fn without_dad(role: &str) -> Self {
+        let namespace = Self::new(role);
+        for which in ["all", "default"] {
+            namespace.sysctl(&format!("net/ipv6/conf/{which}/accept_dad"), "0");
+        }
+        namespace.must("ip link set lo up");
+        namespace
+    }
+
     /// Creates a namespace with a given name, e.g. to replace a deleted one.
     pub(crate) fn named(name: String) -> Self {
+        super::require_root();
         let namespace = Self {
             name,
             is_borrowed: false,
@@ -110,12 +114,7 @@ impl Namespace {
 
     /// Runs a command in the namespace with `input` on stdin, and asserts that it succeeds.
     pub(crate) fn run_with_stdin(&self, line: &str, input: &str) {
-        let line = self.inside(line);
-        let mut words = line.split_whitespace();
-        let child = Command::new(words.next().expect("a program"))
-            .args(words)
-            .stdin(Stdio::piped())
-            .spawn();
+        let child = self.command(line).stdin(Stdio::piped()).spawn();
         let mut child = child.unwrap_or_else(|e| panic!("{line}: {e}"));
         let fed = child.stdin.take().expect("piped").write_all(input.as_bytes());
         let status = child.wait().expect("wait");
@@ -124,6 +123,48 @@ impl Namespace {
 
     pub(crate) fn inside(&self, line: &str) -> String {
         format!("nsenter --net=/run/netns/{} {line}", self.name)
+    }
+
+    /// Builds a command that runs in the namespace.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        command(&self.inside(line))
+    }
+
+    /// Sets a sysctl in the namespace, by its path below `/proc/sys`.
+    pub(crate) fn sysctl(&self, parameter: &str, value: &str) {
+        let written = self.enter(|| std::fs::write(format!("/proc/sys/{parameter}"), value));
+        written.unwrap_or_else(|error| panic!("{parameter}: {error}"));
+    }
+
+    /// Waits until an interface that was set up can transmit: the kernel handles carrier changes asynchronously and
+    /// drops packets until then. A tap whose carrier never changed stays in state UNKNOWN. A veth (`name@peer`) must
+    /// reach UP.
+    pub(crate) fn wait_until_up(&self, interface: &str) {
+        eventually(&format!("{interface} is ready"), || {
+            let shown = self.must(&format!("ip -o link show dev {interface}"));
+            shown.contains("state UP") || shown.contains("state UNKNOWN") && !shown.contains('@')
+        });
+    }
+
+    /// Runs `ethtool -K` on an interface.
+    pub(crate) fn offload(&self, interface: &str, switches: &[&str]) {
+        self.must(&format!("ethtool -K {interface} {}", switches.join(" ")));
+    }
+
+    /// Runs `work` on a temporary thread in the namespace.
+    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let namespace = File::open(self.path()).expect("the namespace exists");
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(move || {
+                setns(namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
+                work()
+            });
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    pub(crate) fn ifindex(&self, interface: &str) -> u32 {
+        self.enter(|| nix::net::if_::if_nametoindex(interface).expect("the interface exists"))
     }
 
     /// Returns whether one ping with `size` bytes of payload is answered.
@@ -165,7 +206,7 @@ impl Namespace {
 
     /// Spawns a thread with a Tokio runtime in this namespace.
     pub(crate) fn thread<T: Send + 'static>(&self, work: impl AsyncFnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-        let file = std::fs::File::open(self.path()).expect("the namespace is there");
+        let file = File::open(self.path()).expect("the namespace is there");
         std::thread::spawn(move || {
             setns(file, CloneFlags::CLONE_NEWNET).expect("enter the namespace");
             let runtime = tokio::runtime::Builder::new_current_thread()

@@ -1,3 +1,0 @@
-//! Test support.
-
-pub(crate) mod privileged;
