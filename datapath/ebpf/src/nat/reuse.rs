@@ -9,7 +9,7 @@ use datapath_common::connection::{State, elapsed};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::TRANSIT_IN;
 use datapath_common::nat::{
-    HOST_DOMAIN, TIME_WAIT_LENGTH, TRANSLATION_GRACE, TRANSLATION_SERVICE, TRANSLATION_SNAT, TimeWaitKey,
+    HOST_DOMAIN, TIME_WAIT_LENGTH, TRANSLATION_FLOATING, TRANSLATION_GRACE, TRANSLATION_SNAT, TimeWaitKey,
 };
 use datapath_common::{ConnectionKey, FLOW_TUNNEL};
 
@@ -86,7 +86,10 @@ pub fn lingers_at_backend(walk: &Walk, found: Found) -> bool {
     let entry = &walk.nat.entry;
     let is_recent =
         found == Found::Closed || found == Found::Stale && elapsed(entry.created, walk.now) < BACKEND_TIME_WAIT;
-    is_recent && walk.is_syn() && entry.flags & TRANSLATION_SERVICE != 0 && !equal(&entry.opposite, &walk.nat.subject)
+    is_recent
+        && walk.is_syn()
+        && entry.flags & (TRANSLATION_SNAT | TRANSLATION_FLOATING) == 0
+        && !equal(&entry.opposite, &walk.nat.subject)
 }
 
 /// Whether the server has forgotten the port, or, if ports are scarce, will at least accept this SYN.
