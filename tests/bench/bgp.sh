@@ -24,6 +24,6 @@ bgp() {
     local json='' markdown='' rows=''
     prepare_rows bgp '' "$@"
     FABRIC_TMPFS=1 lab bgp up >&2
-    FABRIC_LAB=$id python3 -B "$repo/tests/bgp/bench.py" "$rounds" >>"$samples"
+    FABRIC_LAB=$id PYTHONPATH=$repo/tests python3 -B "$repo/tests/bgp/bench.py" "$rounds" >>"$samples"
     report_goals '{}' "${BGP_GOALS[@]}"
 }

@@ -30,6 +30,6 @@ kubernetes() {
     [[ $count =~ ^[1-9][0-9]*$ ]] || usage_error "FABRIC_SERVICES is a number from 1"
     prepare_rows kubernetes '' "$@"
     FABRIC_TMPFS=1 lab kubernetes up >&2
-    FABRIC_LAB=$id PYTHONPATH=$repo/tests/bgp python3 -B "$repo/tests/kubernetes/bench.py" "$rounds" "$count" >>"$samples"
+    FABRIC_LAB=$id PYTHONPATH=$repo/tests python3 -B "$repo/tests/kubernetes/bench.py" "$rounds" "$count" >>"$samples"
     report_goals '{}' "${KUBERNETES_GOALS[@]}"
 }

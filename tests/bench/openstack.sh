@@ -24,6 +24,6 @@ openstack() {
     rounds=3
     prepare_rows openstack '' "$@"
     lab openstack up >&2
-    FABRIC_LAB=$id lab openstack exec -- python -B -W ignore "$repo/tests/openstack/bench.py" "$rounds" >>"$samples"
+    FABRIC_LAB=$id PYTHONPATH=$repo/tests lab openstack exec -- python -B -W ignore "$repo/tests/openstack/bench.py" "$rounds" >>"$samples"
     report_goals '{}' "${OPENSTACK_GOALS[@]}"
 }

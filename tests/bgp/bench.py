@@ -11,10 +11,11 @@ from threading import Event
 
 import evpn
 import gateway
-import lab
 from gateway import NODES, links
-from lab import eventually
 from traffic import PAYLOAD, Servers
+
+import lab
+from lab import eventually
 
 FLOWS_PER_PATH = 4
 CONNECTIONS = 1000

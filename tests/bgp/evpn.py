@@ -7,9 +7,10 @@ import unittest
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
+from traffic import PAYLOAD, PORT, Connection, Path, Servers, exchange, exchange_datagrams
+
 import lab
 from lab import eventually
-from traffic import PAYLOAD, PORT, Connection, Path, Servers, exchange, exchange_datagrams
 
 DOMAIN = "stretch"
 VNI, BACK_VNI = 4711, 4712

@@ -6,9 +6,10 @@ import unittest
 from collections import Counter
 from contextlib import ExitStack
 
+from traffic import PORT, Connection, Path, Servers, exchange, exchange_datagrams
+
 import lab
 from lab import eventually
-from traffic import PORT, Connection, Path, Servers, exchange, exchange_datagrams
 
 NODES = ["fab1", "fab2"]
 # Addresses come in pairs: IPv4 and IPv6.

@@ -6,7 +6,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 lab() { "$here/../../deploy/lab.sh" --id "$FABRIC_LAB" "$@"; }
-run_tests() { python3 -B "$here/main.py" "$@"; }
+run_tests() { python3 -B "$here/../run/unittests.py" "$here" "$@"; }
 
 # in_new_lab DAEMON UNITTEST-ARGUMENT…
 in_new_lab() {

@@ -8,10 +8,11 @@ from itertools import pairwise
 from random import Random
 
 import evpn
-import lab
 from evpn import DOMAIN, EVPN, MTU, VNI, VTEPS, Guest, Machine, Station, apply, db, far, metal, network, octets, web
-from lab import eventually
 from traffic import Servers, exchange, exchange_datagrams, repeating
+
+import lab
+from lab import eventually
 
 VIRTUAL = Station("virtual", "", 100)
 

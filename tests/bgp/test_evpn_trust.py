@@ -7,10 +7,11 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
 import evpn
-import lab
 from evpn import BACK_VNI, VNI, VTEPS, Machine, Station, db, far, metal, network, octets, web
-from lab import eventually
 from traffic import PAYLOAD, PORT, Servers, exchange, readable
+
+import lab
+from lab import eventually
 
 RESERVED_VNIS = 0, *range(0xFFFFFB, 0x1000000)
 ROUTER = "10.1.0.1", "fd01::1"

@@ -5,7 +5,6 @@ import re
 import socket
 from random import Random
 
-import lab
 from gateway import (
     BALANCER,
     FLOATING,
@@ -19,8 +18,10 @@ from gateway import (
     dual_stack,
     links,
 )
-from lab import eventually
 from traffic import PAYLOAD, PORT, Connection, exchange_datagrams, repeating
+
+import lab
+from lab import eventually
 
 DEFAULTS = "0.0.0.0/0", "::/0"
 NEXT_HOP = r"via fe80::ff:fe00:[12] dev (up[01])"

@@ -4,10 +4,11 @@ import socket
 from contextlib import ExitStack, contextmanager
 from subprocess import PIPE
 
-import lab
 from gateway import NODES, Case, links
-from lab import eventually
 from traffic import PAYLOAD, Connection, exchange, exchange_datagrams, repeating
+
+import lab
+from lab import eventually
 
 PER_PATH = 8
 

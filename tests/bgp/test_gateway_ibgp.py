@@ -2,8 +2,9 @@
 
 import re
 
-import lab
 from gateway import NODES, Case, links
+
+import lab
 from lab import eventually
 
 CHANGES = {

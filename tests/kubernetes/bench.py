@@ -5,9 +5,10 @@ import time
 from contextlib import ExitStack, closing, suppress
 
 import cluster
-import lab
 from cluster import DOMAIN, NODES, Case, create, manifest, patch, poll
 from probes import Answer, Probe
+
+import lab
 
 CHANGES = 100
 PROBE_INTERVAL = 0.002

@@ -10,9 +10,10 @@ import unittest
 from contextlib import closing, suppress
 from pathlib import Path
 
+from probes import Machine, Servers, by_family, probes
+
 import lab
 from lab import eventually
-from probes import Machine, Servers, by_family, probes
 
 DOMAIN = "k8s"
 FOLDER = lab.STATE / "kubernetes"

@@ -1,6 +1,5 @@
 """Clients and servers as sockets of this process, inside the network namespaces of pods and machines."""
 
-import ctypes
 import itertools
 import random
 import selectors
@@ -43,15 +42,8 @@ class Machine:
     def __repr__(self):
         return self.name
 
-    @contextmanager
     def entered(self):
-        with open("/proc/thread-self/ns/net") as original, open(self.netns) as target:
-            if lab.libc.setns(target.fileno(), lab.CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), f"cannot enter {self.netns}")
-            try:
-                yield
-            finally:
-                lab.libc.setns(original.fileno(), lab.CLONE_NEWNET)
+        return lab.inside(self.netns)
 
     def socket(self, family, protocol="tcp"):
         with self.entered():

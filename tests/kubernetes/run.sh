@@ -11,5 +11,4 @@ if [[ -z ${FABRIC_LAB:-} ]]; then
     lab kubernetes up
     trap 'lab down' EXIT
 fi
-# The runner and the module `lab` are shared with tests/bgp.
-python3 -B "$here/../bgp/main.py" --start-directory "$here" "$@"
+python3 -B "$here/../run/unittests.py" "$here" "$@"

@@ -4,9 +4,10 @@ import socket
 from contextlib import suppress
 
 import cluster
-import lab
 from cluster import DOMAIN, Case, cluster_ips, fab1, fab3, office
 from probes import assert_transfers, probes
+
+import lab
 
 ETH_P_ALL = 3
 SO_RCVBUFFORCE = 33

@@ -2,9 +2,10 @@
 
 import re
 
-import lab
 from cluster import Case, cluster_ips, container, fab1, fab2, ip_blocks, manifest, office, poll, read, warnings
 from probes import probes
+
+import lab
 
 
 def is_warned(item, pattern):

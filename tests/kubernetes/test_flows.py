@@ -19,8 +19,9 @@ from cluster import (
     read,
     selecting,
 )
-from lab import eventually
 from probes import collect, exchange, family_of, probes, repeating, tokens
+
+from lab import eventually
 
 
 class Flows(Case):

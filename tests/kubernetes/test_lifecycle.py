@@ -3,7 +3,6 @@
 import json
 
 import cluster
-import lab
 from cluster import (
     NODES,
     Case,
@@ -20,8 +19,10 @@ from cluster import (
     read,
     rendered,
 )
-from lab import eventually
 from probes import Machine, probes
+
+import lab
+from lab import eventually
 
 
 class Lifecycle(Case):

@@ -9,9 +9,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import cluster
-import lab
 from cluster import NODES, Case, cluster_ips, container, fab2, kubectl, manifest, poll, web_server
 from probes import probes, repeating
+
+import lab
 
 REFUSAL = "refused by the pod"
 

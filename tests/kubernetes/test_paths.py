@@ -3,7 +3,6 @@
 from contextlib import closing
 
 import cluster
-import lab
 from cluster import (
     NODES,
     Case,
@@ -17,8 +16,10 @@ from cluster import (
     office,
     outside,
 )
-from lab import eventually
 from probes import family_of, probes
+
+import lab
+from lab import eventually
 
 RP_FILTER = "net.ipv4.conf.all.rp_filter"
 

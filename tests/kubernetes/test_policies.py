@@ -6,10 +6,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import cluster
-import lab
 from cluster import DOMAIN, NODES, Case, Pod, guest, ip_blocks, office, outside, selecting
-from lab import eventually
 from probes import FAMILIES, Machine, family_of, probes, repeating
+
+import lab
+from lab import eventually
 
 SIOCGIFADDR = 0x8915
 

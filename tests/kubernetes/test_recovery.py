@@ -3,9 +3,10 @@
 from contextlib import contextmanager
 
 import cluster
-import lab
 from cluster import DOMAIN, NODES, Case, Pod, cluster_ips, delete, fab1, fab2, fab3, manifest, office, poll, rendered
 from probes import exchange, probes, repeating
+
+import lab
 
 LEASE = manifest("Lease", "kube-system", "fabric-kube")
 LEASE_SECONDS = 15

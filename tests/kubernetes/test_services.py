@@ -26,8 +26,9 @@ from cluster import (
     poll,
     web_server,
 )
-from lab import eventually
 from probes import assert_transfers, exchange, probes, repeating
+
+from lab import eventually
 
 POOL = {4: ip_network("203.0.113.32/28"), 6: ip_network("2001:db8:e::20/124")}
 

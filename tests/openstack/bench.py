@@ -9,11 +9,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pymysql
-
-import lab
 from case import Case
 from cloud import admin
 from guest import open_socket
+
+import lab
+import neutron_lab
 
 BINDS_PER_ROUND = 100
 PROJECTS, PORTS = 10, 1000
@@ -66,11 +67,11 @@ def time_bind(database, case, network, peer):
     with open_socket(guest.namespace, socket.AF_INET) as client, open_socket(peer.namespace, socket.AF_INET) as server:
         server.bind(("", 0))
         server.listen()
-        client.settimeout(lab.DEADLINE)
+        client.settimeout(neutron_lab.DEADLINE)
         asked = time.monotonic()
         case.bind(guest.port, "fab2")
         bound = time.monotonic()
-        lab.eventually(is_active, interval=POLL_INTERVAL)
+        neutron_lab.eventually(is_active, interval=POLL_INTERVAL)
         client.connect((peer.v4, server.getsockname()[1]))
         forwarding = time.monotonic()
     admin().delete("port", guest.port)
@@ -80,21 +81,21 @@ def time_bind(database, case, network, peer):
 
 def time_repair(domains):
     """From a running worker until another node than its own has every object again."""
-    counts = {domain: len(lab.stored(domain)) for domain in domains}
-    lab.restart_neutron("--workers", 0)
+    counts = {domain: len(neutron_lab.stored(domain)) for domain in domains}
+    neutron_lab.restart_neutron("--workers", 0)
     # The killed worker's lease would have to expire first.
-    lab.sql("DELETE FROM fabric_lease")
+    neutron_lab.sql("DELETE FROM fabric_lease")
     for domain in domains:
-        lab.fabricctl("delete", "domain", domain, "--cascade", "--replicas", 2)
-    lab.restart_neutron("--workers", 1)
+        lab.fabricctl(f"delete domain {domain} --cascade --replicas 2")
+    neutron_lab.restart_neutron("--workers", 1)
     began = time.monotonic()
     for domain, count in counts.items():
-        lab.eventually(lambda domain=domain: len(lab.stored(domain)), count, interval=0.5)
+        neutron_lab.eventually(lambda domain=domain: len(neutron_lab.stored(domain)), count, interval=0.5)
     return time.monotonic() - began
 
 
 def worker_megabytes():
-    pids = lab.run("pgrep", "--pgroup", lab.worker_group(1)).split()
+    pids = lab.run(None, "pgrep", "--pgroup", neutron_lab.worker_group(1)).split()
     lines = [line for pid in pids for line in Path(f"/proc/{pid}/status").read_text().splitlines()]
     return max(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / 1e6
 
@@ -115,6 +116,6 @@ def main(database, rounds):
 
 
 if __name__ == "__main__":
-    address = str(lab.CLOUD / "mariadb/socket")
+    address = str(neutron_lab.CLOUD / "mariadb/socket")
     with closing(pymysql.connect(unix_socket=address, user="root", database="neutron", autocommit=True)) as connection:
         main(connection, int(sys.argv[1]))

@@ -4,10 +4,11 @@ import unittest
 import uuid
 from collections import Counter
 
-import lab
 from cloud import Tenant, admin, public_network
 from guest import Guest
-from lab import eventually
+
+import neutron_lab
+from neutron_lab import eventually
 
 HOST = "binding:host_id"
 
@@ -15,19 +16,19 @@ HOST = "binding:host_id"
 class Case(unittest.TestCase):
     def setUp(self):
         self.expected_error = None
-        self.addCleanup(self.check_logs, Counter(lab.log_lines()))
+        self.addCleanup(self.check_logs, Counter(neutron_lab.log_lines()))
         self.tenant = self.new_tenant()
 
     def check_logs(self, before):
-        lines = list(Counter(lab.log_lines()) - before)
+        lines = list(Counter(neutron_lab.log_lines()) - before)
         errors = [line for line in lines if " ERROR networking_fabric" in line]
         self.assertEqual([line for line in errors if not (self.expected_error and self.expected_error in line)], [])
-        secret = (lab.CLOUD / "metadata-secret").read_text().strip()
+        secret = (neutron_lab.CLOUD / "metadata-secret").read_text().strip()
         self.assertFalse(any(secret in line or "X-Instance-ID" in line for line in lines))
 
     def new_tenant(self):
         tenant = Tenant()
-        self.addCleanup(eventually, lambda: list(lab.stored(tenant.domain)), [])
+        self.addCleanup(eventually, lambda: list(neutron_lab.stored(tenant.domain)), [])
         self.addCleanup(tenant.remove)
         return tenant
 
@@ -90,7 +91,7 @@ class Case(unittest.TestCase):
         eventually(lambda: admin().get(kind, resource)["status"], status)
 
     def await_endpoint(self, port, exists=True):
-        eventually(lambda: ("Endpoint", port["id"]) in lab.stored(self.tenant.domain), exists)
+        eventually(lambda: ("Endpoint", port["id"]) in neutron_lab.stored(self.tenant.domain), exists)
 
     def assert_reaches(self, client, server, address, seen_as=None, **options):
         own = options.get("source") or seen_as or (client.v6 if ":" in address else client.v4)

@@ -5,7 +5,7 @@ import uuid
 
 import openstack
 
-import lab
+import neutron_lab
 
 PUBLIC_SUBNETS = [
     {"cidr": "203.0.113.0/24", "ip_version": 4, "gateway_ip": "203.0.113.1"},
@@ -83,7 +83,7 @@ class Tenant(Client):
 
     def __init__(self):
         identity, name = admin().connection.identity, f"test-{uuid.uuid4().hex}"
-        password = (lab.CLOUD / "password").read_text().strip()
+        password = (neutron_lab.CLOUD / "password").read_text().strip()
         project = identity.create_project(name=name, domain_id="default")
         self.user = identity.create_user(name=name, password=password, domain_id="default")
         _grant(admin().connection, project.id, self.user.id, "member")

@@ -1,27 +1,18 @@
 """A network namespace in place of an instance, and the packets that the tests send from it."""
 
-import ctypes
 import socket
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from ipaddress import IPv4Address
 
 import lab
 
-CLONE_NEWNET = 0x40000000
 TIMEOUT = 1
 
 
 def open_socket(namespace, family, kind=socket.SOCK_STREAM):
-    def create():
-        with open(f"/run/netns/{namespace}") as file:
-            assert ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET) == 0
-        return socket.socket(family, kind)
-
-    # The thread ends, and only the socket stays in the namespace.
-    with ThreadPoolExecutor(1) as thread:
-        created = thread.submit(create).result()
+    with lab.inside(namespace):
+        created = socket.socket(family, kind)
     created.settimeout(TIMEOUT)
     return created
 
@@ -34,10 +25,10 @@ class Machine:
         lab.ip(self.namespace, *commands)
 
     def run(self, *command):
-        return lab.run("ip", "netns", "exec", self.namespace, *command)
+        return lab.run(self.namespace, *command)
 
     def pings(self, address):
-        command = ["ip", "netns", "exec", self.namespace, "ping", "-c1", f"-W{TIMEOUT}", address]
+        command = lab.command_in(self.namespace, "ping", "-c1", f"-W{TIMEOUT}", address)
         return subprocess.run(command, capture_output=True).returncode == 0
 
     @contextmanager
@@ -67,33 +58,30 @@ class Guest(Machine):
     """Its eth0 is a bridge, so that a migration can move it from one host's veth to another's."""
 
     def __init__(self, port, subnets):
-        super().__init__(f"{lab.ID}-{port['id'][:8]}")
+        super().__init__(port["id"][:8])
         self.port, self.tap = port, f"tap{port['id'][:11]}"
         addresses = [fixed["ip_address"] for fixed in port["fixed_ips"]]
         self.v4 = next((address for address in addresses if "." in address), None)
         self.v6 = next((address for address in addresses if ":" in address), None)
-        # The lab removes the namespaces on its list, should the test be killed.
-        with (lab.STATE / "namespaces").open("a") as file:
-            print(self.namespace, file=file)
-        lab.run("ip", "netns", "add", self.namespace)
+        lab.add_namespace(self.namespace)
         self.run("sysctl", "-qw", "net.ipv6.conf.default.accept_dad=0")
-        self.ip("link set lo up", f"link add eth0 address {port['mac_address']} up type bridge mcast_snooping 0")
+        self.ip(f"link add eth0 address {port['mac_address']} up type bridge mcast_snooping 0")
         for fixed, subnet in zip(port["fixed_ips"], subnets, strict=True):
             self.ip(f"address add {fixed['ip_address']}/{subnet['cidr'].split('/')[1]} dev eth0")
             if subnet["gateway_ip"]:
                 self.ip(f"route replace default via {subnet['gateway_ip']}")
 
     def remove(self):
-        lab.run("ip", "netns", "delete", self.namespace)
+        lab.delete_namespace(self.namespace)
 
     def plug(self, host):
         """Creates the port's interface on the host, as Nova does."""
         self.ip(
-            f"link add {host} mtu 1430 type veth peer name {self.tap} mtu 1430 netns {lab.ID}-{host}",
+            f"link add {host} mtu 1430 type veth peer name {self.tap} mtu 1430 netns {lab.netns(host)}",
             f"link set {host} addrgenmode none",
             f"link set {host} up",
         )
-        lab.ip(f"{lab.ID}-{host}", f"link set {self.tap} up")
+        lab.ip(host, f"link set {self.tap} up")
 
     def unplug(self, host):
         self.ip(f"link delete {host}")
@@ -131,4 +119,4 @@ class Guest(Machine):
         return options
 
 
-outside = Machine(lab.OUTSIDE)
+outside = Machine("outside")

@@ -11,4 +11,4 @@ if [[ -z ${FABRIC_LAB:-} ]]; then
     trap 'lab down' EXIT
     lab openstack up
 fi
-lab openstack exec -- python -B -W ignore -m unittest discover --verbose --start-directory "$here" "$@"
+lab openstack exec -- python -B -W ignore "$here/../run/unittests.py" "$here" "$@"

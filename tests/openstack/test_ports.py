@@ -4,10 +4,12 @@ import json
 import socket
 import uuid
 
-import lab
 from case import HOST, Case
 from cloud import Refused, admin
-from lab import eventually
+
+import lab
+import neutron_lab
+from neutron_lab import eventually
 
 METADATA_URL = "http://198.51.100.254/openstack/latest/meta_data.json"
 PLUGGED, UNPLUGGED = "network-vif-plugged", "network-vif-unplugged"
@@ -28,7 +30,7 @@ class Ports(Case):
             self.await_status(guest.port, "ACTIVE")
             self.assertEqual(guest.seen_by(peer, peer.v4), guest.v4)
             self.assert_reaches(peer, guest, guest.v6)
-            eventually(lambda: lab.nova_events(guest.port), events)
+            eventually(lambda: neutron_lab.nova_events(guest.port), events)
             guest.unplug("fab2")
             self.await_status(guest.port, "DOWN")
 
@@ -37,7 +39,7 @@ class Ports(Case):
 
     def test_tap_with_the_ports_mac_turns_active_before_the_guest_runs(self):
         port = self.bind(self.port(self.network("10.0.0.0/24")), "fab1")
-        host, tap = f"{lab.ID}-fab1", f"tap{port['id'][:11]}"
+        host, tap = "fab1", f"tap{port['id'][:11]}"
         lab.ip(host, f"tuntap add {tap} mode tap", f"link set {tap} address {port['mac_address']} mtu 1430 up")
         self.addCleanup(lab.ip, host, f"link delete {tap}")
         self.await_status(port, "ACTIVE")
@@ -111,7 +113,7 @@ class Ports(Case):
         subnet = self.subnet(network, "fd00:1::/64", ipv6_ra_mode="slaac", ipv6_address_mode="slaac")
         address = self.tenant.get("port", guest.port)["fixed_ips"][0]["ip_address"]
         key = ("Endpoint", guest.port["id"])
-        eventually(lambda: lab.stored(self.tenant.domain)[key]["spec"].get("addresses"), [address])
+        eventually(lambda: neutron_lab.stored(self.tenant.domain)[key]["spec"].get("addresses"), [address])
         self.await_status(self.connect(self.router(), subnet), "ACTIVE")
         guest.ip("link set eth0 down", "link set eth0 up")
         eventually(lambda: address in guest.run("ip", "-6", "address", "show", "dynamic"))
@@ -157,15 +159,15 @@ class Migration(Case):
         network = self.network("10.0.0.0/24")
         self.peer, self.moving = self.boot(network, "fab3"), self.boot(network, "fab1")
         # Nova waits for this event before the guest runs, and so before it can migrate.
-        eventually(lambda: lab.nova_events(self.moving.port), [PLUGGED])
+        eventually(lambda: neutron_lab.nova_events(self.moving.port), [PLUGGED])
         self.port_id = self.moving.port["id"]
         self.bindings = f"/ports/{self.port_id}/bindings"
         self.assert_reaches(self.moving, self.peer, self.peer.v4)
         self.client, self.server = self.enterContext(self.moving.connection(self.peer, self.peer.v4, 9000))
-        self.server.settimeout(lab.DEADLINE)
+        self.server.settimeout(neutron_lab.DEADLINE)
 
     def endpoint(self):
-        return lab.stored(self.tenant.domain)["Endpoint", self.port_id]
+        return neutron_lab.stored(self.tenant.domain)["Endpoint", self.port_id]
 
     def await_binding(self, node, standby):
         eventually(
@@ -186,7 +188,7 @@ class Migration(Case):
         self.moving.plug("fab2")
         # Nova may wait for PLUGGED before it starts to copy the guest. The API worker sends UNPLUGGED, and each
         # process of Neutron batches its own events, so their order varies.
-        eventually(lambda: sorted(lab.nova_events(self.moving.port)[1:]), [PLUGGED, UNPLUGGED])
+        eventually(lambda: sorted(neutron_lab.nova_events(self.moving.port)[1:]), [PLUGGED, UNPLUGGED])
         self.assert_runs_on("fab1")
         self.assertEqual(self.endpoint()["status"]["attachment"]["counter"], 1)
 

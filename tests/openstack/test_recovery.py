@@ -6,10 +6,12 @@ import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
-import lab
 from case import Case
 from cloud import admin
-from lab import eventually
+
+import lab
+import neutron_lab
+from neutron_lab import eventually
 
 LEADS = "This worker holds the lease"
 
@@ -23,29 +25,32 @@ class Recovery(Case):
         self.assert_reaches(self.one, self.other, self.other.v4)
 
     def specs(self, host="fab3"):
-        return {key: {**it["spec"], "vni": None} for key, it in lab.stored(self.domain, host).items()}
+        return {key: {**it["spec"], "vni": None} for key, it in neutron_lab.stored(self.domain, host).items()}
 
     def manifest(self, kind, name, **spec):
         return {"kind": kind, "domain": self.domain, "name": name, "spec": spec}
 
     def tamper(self, host="fab3", **changes):
         key = ("Endpoint", self.other.port["id"])
-        lab.apply(self.manifest(*key, **lab.stored(self.domain, host)[key]["spec"] | changes), host=host)
+        neutron_lab.apply(
+            self.manifest(*key, **neutron_lab.stored(self.domain, host)[key]["spec"] | changes), host=host
+        )
 
     def restart(self, *arguments):
-        self.addCleanup(lab.restart_neutron, "--workers", 1)
-        lab.restart_neutron(*arguments)
+        self.addCleanup(neutron_lab.restart_neutron, "--workers", 1)
+        neutron_lab.restart_neutron(*arguments)
 
     def configure(self, options):
-        self.addCleanup(lab.restart_neutron, "--workers", 1)
-        self.addCleanup((lab.CLOUD / "extra.conf").write_text, "")
-        (lab.CLOUD / "extra.conf").write_text(f"[fabric]\n{options}\n")
-        lab.restart_neutron("--workers", 1)
+        self.addCleanup(neutron_lab.restart_neutron, "--workers", 1)
+        self.addCleanup((neutron_lab.CLOUD / "extra.conf").write_text, "")
+        (neutron_lab.CLOUD / "extra.conf").write_text(f"[fabric]\n{options}\n")
+        neutron_lab.restart_neutron("--workers", 1)
 
     def await_node(self, host):
         """Waits until the worker uses that node."""
         eventually(
-            lambda: re.findall(r"Using the Fabric node at https://192.0.2.(\d)", lab.worker_log(1))[-1], host[-1]
+            lambda: re.findall(r"Using the Fabric node at https://192.0.2.(\d)", neutron_lab.worker_log(1))[-1],
+            host[-1],
         )
 
     def assert_changes_arrive(self):
@@ -56,10 +61,10 @@ class Recovery(Case):
     def test_changes_in_fabric_are_undone(self):
         specs = self.specs()
         self.tamper(labels={})
-        lab.apply(self.manifest("Domain", self.domain, defaultPolicy="allow"))
-        lab.apply(self.manifest("Endpoint", "stale", network=self.lan["id"]), options=["--owner", "neutron"])
+        neutron_lab.apply(self.manifest("Domain", self.domain, defaultPolicy="allow"))
+        neutron_lab.apply(self.manifest("Endpoint", "stale", network=self.lan["id"]), options="--owner neutron")
         eventually(self.specs, specs)
-        lab.fabricctl("delete", "domain", self.domain, "--cascade")
+        lab.fabricctl(f"delete domain {self.domain} --cascade")
         eventually(self.specs, specs)
         self.assert_reaches(self.one, self.other, self.other.v4)
         self.await_status(self.one.port, "ACTIVE")
@@ -76,29 +81,29 @@ class Recovery(Case):
         self.tamper(portSecurity=False)
         self.one.unplug("fab2")
         # As after a restore of Neutron's database, no mark tells of the changes.
-        lab.sql("DELETE FROM fabric_changes")
-        lab.restart_neutron("--workers", 1)
-        eventually(lambda: lab.stored(gone.domain), {})
+        neutron_lab.sql("DELETE FROM fabric_changes")
+        neutron_lab.restart_neutron("--workers", 1)
+        eventually(lambda: neutron_lab.stored(gone.domain), {})
         eventually(self.specs, specs)
         self.await_status(self.one.port, "DOWN")
 
     def test_edits_of_the_database_are_found_by_the_periodic_repair(self):
         self.configure("repair_interval = 2")
         self.assert_changes_arrive()
-        lab.sql(f"UPDATE ports SET status = 'DOWN' WHERE id = '{self.one.port['id']}'")
-        lab.sql(f"DELETE FROM ports WHERE id = '{self.other.port['id']}'")
+        neutron_lab.sql(f"UPDATE ports SET status = 'DOWN' WHERE id = '{self.one.port['id']}'")
+        neutron_lab.sql(f"DELETE FROM ports WHERE id = '{self.other.port['id']}'")
         self.await_endpoint(self.other.port, exists=False)
         self.await_status(self.one.port, "ACTIVE")
 
     def test_objects_and_settings_of_others_are_kept(self):
         lookalike = {"kind": "Domain", "name": "neutron-other", "spec": {"owner": "other"}}
-        lab.apply(
+        neutron_lab.apply(
             lookalike,
             self.manifest("Domain", self.domain, quota={"networks": 50}),
             self.manifest("Endpoint", "appliance", network=self.lan["id"]),
             self.manifest("SecurityPolicy", "audit", appliesTo={}, ingress=[{"action": "audit"}], owner="other"),
         )
-        self.addCleanup(lab.fabricctl, "delete", "domain", "neutron-other")
+        self.addCleanup(lab.fabricctl, "delete domain neutron-other")
         self.assert_changes_arrive()
         self.assertEqual(self.specs()["Domain", self.domain]["quota"], {"networks": 50})
 
@@ -109,22 +114,22 @@ class Recovery(Case):
         self.tenant.purge()
         kept = {("Domain", self.domain), ("SecurityPolicy", "audit")}
         eventually(lambda: set(self.specs()), kept | {("Endpoint", "appliance"), ("Network", self.lan["id"])})
-        lab.fabricctl("delete", "endpoint", f"{self.domain}/appliance")
+        lab.fabricctl(f"delete endpoint {self.domain}/appliance")
         eventually(lambda: set(self.specs()), kept)
-        lab.fabricctl("delete", "policy", f"{self.domain}/audit")
-        self.assertEqual(list(lab.stored("neutron-other")), [("Domain", "neutron-other")])
+        lab.fabricctl(f"delete policy {self.domain}/audit")
+        self.assertEqual(list(neutron_lab.stored("neutron-other")), [("Domain", "neutron-other")])
 
     def test_a_refused_port_does_not_block_its_project(self):
         port = self.port(self.lan)
         self.expected_error = f"Fabric refused Endpoint {self.domain}/{port['id']}"
         address = port["fixed_ips"][0]["ip_address"]
-        lab.apply(self.manifest("Endpoint", "squatter", network=self.lan["id"], addresses=[address]))
+        neutron_lab.apply(self.manifest("Endpoint", "squatter", network=self.lan["id"], addresses=[address]))
         eventually(lambda: ("Endpoint", "squatter") in self.specs("fab1"))
         guest = self.guest(self.bind(port, "fab1"))
         guest.plug("fab1")
         self.await_status(port, "ERROR")
         self.assert_changes_arrive()
-        lab.fabricctl("delete", "endpoint", f"{self.domain}/squatter")
+        lab.fabricctl(f"delete endpoint {self.domain}/squatter")
         self.await_status(port, "ACTIVE")
 
     def test_removed_rule_takes_effect_although_the_quota_is_full(self):
@@ -133,7 +138,7 @@ class Recovery(Case):
         self.tenant.update("port", self.other.port, security_groups=[group["id"]])
         eventually(lambda: ("SecurityPolicy", f"{group['id']}-0") in self.specs())
         self.assert_reaches(self.one, self.other, self.other.v4)
-        lab.apply(self.manifest("Domain", self.domain, quota={"rules": 1}))
+        neutron_lab.apply(self.manifest("Domain", self.domain, quota={"rules": 1}))
         eventually(lambda: self.specs("fab1")["Domain", self.domain].get("quota"), {"rules": 1})
         self.expected_error = f"Fabric refused SecurityPolicy {self.domain}/"
         for port in (8081, 8082):
@@ -142,14 +147,14 @@ class Recovery(Case):
         self.assert_blocked(self.one, self.other, self.other.v4)
 
     def test_concurrent_changes_with_several_workers(self):
-        logged = {number: lab.worker_log(number).count(LEADS) for number in (1, 2)}
+        logged = {number: neutron_lab.worker_log(number).count(LEADS) for number in (1, 2)}
         self.restart("--workers", 2)
 
         def leaders():
-            return [number for number in logged if lab.worker_log(number).count(LEADS) > logged[number]]
+            return [number for number in logged if neutron_lab.worker_log(number).count(LEADS) > logged[number]]
 
         eventually(lambda: len(leaders()), 1)
-        paused = lab.worker_group(leaders()[0])
+        paused = neutron_lab.worker_group(leaders()[0])
 
         def churn(seed):
             choices, port = random.Random(seed), self.bind(self.port(self.lan), "fab1")
@@ -168,9 +173,9 @@ class Recovery(Case):
             return {name: spec["binding"]["node"] for (_, name), spec in self.specs().items() if name in hosts}
 
         eventually(bindings, hosts)
-        lost = lab.worker_log().count("lost the lease")
+        lost = neutron_lab.worker_log().count("lost the lease")
         os.killpg(paused, signal.SIGCONT)
-        eventually(lambda: lab.worker_log().count("lost the lease") > lost)
+        eventually(lambda: neutron_lab.worker_log().count("lost the lease") > lost)
         self.assert_changes_arrive()
         eventually(bindings, hosts)
 
@@ -178,26 +183,26 @@ class Recovery(Case):
         self.restart("--workers", 1)
         local = self.boot(self.lan, "fab1")
         self.await_node("fab1")
-        lab.lab("kill", "fab1")
+        lab.lab_sh("kill", "fab1")
         try:
             self.await_node("fab2")
             self.assert_changes_arrive()
             self.await_status(local.port, "DOWN")
         finally:
-            lab.lab("start", "fab1")
+            lab.lab_sh("start", "fab1")
         self.await_status(local.port, "ACTIVE")
 
     def test_changes_while_all_nodes_are_down(self):
         hosts = ("fab1", "fab2", "fab3")
         for host in hosts:
-            lab.lab("stop", host)
+            lab.lab_sh("stop", host)
         try:
             port = self.bind(self.port(self.lan), "fab1")
             self.assertEqual(port["binding:vif_type"], "tap")
             admin().delete("port", self.other.port)
         finally:
             for host in hosts:
-                lab.lab("start", host)
+                lab.lab_sh("start", host)
         self.await_endpoint(port)
         self.await_endpoint(self.other.port, exists=False)
         self.await_status(self.one.port, "ACTIVE")
@@ -209,7 +214,7 @@ class Recovery(Case):
         # The worker still reaches fab1, which reaches no other node.
         rule = "add rule inet partition input ip saddr { 192.0.2.2, 192.0.2.3 } drop"
         chain = "add table inet partition; add chain inet partition input { type filter hook input priority 0; }"
-        lab.lab("exec", "fab1", "--", "nft", f"{chain}; {rule}")
+        lab.lab_sh("exec", "fab1", "--", "nft", f"{chain}; {rule}")
         try:
             self.tenant.update("port", self.other.port, security_groups=self.open_groups())
             self.await_node("fab2")
@@ -217,9 +222,9 @@ class Recovery(Case):
             self.tamper("fab1", labels={})
             specs = self.specs()
         finally:
-            lab.lab("exec", "fab1", "--", "nft", "delete table inet partition")
+            lab.lab_sh("exec", "fab1", "--", "nft", "delete table inet partition")
         eventually(lambda: self.specs("fab1"), specs)
-        eventually(lambda: {it["status"]["versions"] for it in lab.stored(self.domain).values()}, {1})
+        eventually(lambda: {it["status"]["versions"] for it in neutron_lab.stored(self.domain).values()}, {1})
         self.assertEqual(self.specs(), specs)
         self.assertEqual(admin().get("port", self.one.port)["status"], "ACTIVE")
-        self.assertNotIn("network-vif-unplugged", lab.nova_events(self.one.port))
+        self.assertNotIn("network-vif-unplugged", neutron_lab.nova_events(self.one.port))

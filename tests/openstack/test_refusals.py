@@ -2,9 +2,10 @@
 
 from contextlib import contextmanager
 
-import lab
 from case import Case
 from cloud import Refused, admin, public_network
+
+import lab
 
 
 class Refusals(Case):
@@ -96,4 +97,4 @@ class Refusals(Case):
 
     def test_the_client_prints_the_reason(self):
         with self.assertRaisesRegex(AssertionError, "Not supported by Fabric: the MTU must be from 1280"):
-            lab.run("openstack", "network", "create", "--mtu", 1000, "small")
+            lab.run(None, "openstack", "network", "create", "--mtu", 1000, "small")

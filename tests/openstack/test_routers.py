@@ -1,9 +1,10 @@
 """Routers, external gateways and floating IPs."""
 
-import lab
 from case import Case
 from cloud import admin, public_network
 from guest import outside
+
+import lab
 
 OUTSIDE_V4, OUTSIDE_V6 = "203.0.113.1", "2001:db8:e::1"
 
@@ -172,6 +173,6 @@ class Routers(Case):
         (port,) = admin().list("port", device_id=router["id"], device_owner="network:router_gateway")
         self.await_status(port, "ACTIVE")
         for host in ("fab1", "fab2"):
-            lab.ip(f"{lab.ID}-{host}", "link set ext0 down")
-            self.addCleanup(lab.ip, f"{lab.ID}-{host}", "link set ext0 up")
+            lab.ip(host, "link set ext0 down")
+            self.addCleanup(lab.ip, host, "link set ext0 up")
         self.await_status(port, "DOWN")

@@ -1,7 +1,8 @@
 """Security groups, port security and allowed address pairs."""
 
 from case import Case
-from lab import eventually
+
+from neutron_lab import eventually
 
 
 class Security(Case):

@@ -1,4 +1,4 @@
-"""Runs the soak test. Needs root, and the binaries in FABRIC_BIN. FABRIC_SEED selects the schedule."""
+"""Runs the soak test. Needs root, and the release build or FABRIC_BIN. FABRIC_SEED selects the schedule."""
 
 import argparse
 import asyncio
@@ -11,11 +11,11 @@ import traceback
 from contextlib import suppress
 from random import Random
 
-from . import bulk, checks, guest, lab, machine, outside, wireguard
+from . import aio, bulk, checks, guest, machine, outside
 from .bgp import BgpEvents, BgpTenant
 from .connections import Connection, LongConnections, outcome
-from .events import Events
-from .load import LATE_COPY_SECONDS, Load
+from .events import NEW_INTERFACE_SECONDS, Events
+from .load import Load
 from .recorder import Recorder
 from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, SameHostTenant
 
@@ -28,15 +28,15 @@ IDLE_SHARE_CHECKED = 0.2
 
 
 class Soak:
-    def __init__(self, seed, seconds, long, bgp):
-        self.random, self.seconds, self.long, self.bgp = Random(seed), seconds, long, bgp
+    def __init__(self, seed, seconds, has_bulk, bgp):
+        self.random, self.seconds, self.has_bulk, self.bgp = Random(seed), seconds, has_bulk, bgp
         nat_tenant, events = (BgpTenant, BgpEvents) if bgp else (NatTenant, Events)
         domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
-        self.nat_tenants = [nat_tenant(name, index, tunnel, long) for index, (name, tunnel) in enumerate(domains)]
+        self.nat_tenants = [nat_tenant(name, index, tunnel, has_bulk) for index, (name, tunnel) in enumerate(domains)]
         self.tenants = [*self.nat_tenants, SameHostTenant("gray", len(domains), GENEVE)]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
-        self.load = Load(self.recorder, self.paths, long)
+        self.load = Load(self.recorder, self.paths)
         self.connections = LongConnections(self.recorder, self.paths)
         self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
         self.load_seconds = 0
@@ -44,13 +44,12 @@ class Soak:
     async def run(self):
         self.recorder.log(f"started at {time.strftime('%T', time.gmtime())} UTC")
         await self.set_up()
-        bulk_paths = [path for tenant in self.nat_tenants if self.long for path in tenant.bulk_paths()]
+        bulk_paths = [path for tenant in self.nat_tenants if self.has_bulk for path in tenant.bulk_paths()]
         holders = await bulk.open_all(bulk_paths) if bulk_paths else {}
         await self.recorder.sample()
         started = time.monotonic()
         async with asyncio.TaskGroup() as group:
             generators = [group.create_task(generator) for generator in self.load.generators()]
-            generators.append(group.create_task(wireguard.tune_periodically()))
             await self.run_schedule(started + self.seconds)
             await self.connections.verify(lambda _: True)
             for generator in generators:
@@ -59,23 +58,16 @@ class Soak:
         await bulk.verify(self.recorder, holders)
 
     async def set_up(self):
-        await lab.up()
+        await aio.up()
         machine.write_served_files()
-        await lab.concurrently([outside.start(self.bgp), guest.start_hypervisor()])
-        await lab.concurrently(tenant.start() for tenant in self.tenants)
-        await lab.fabricctl(API_HOST, "encryption status --wait")
-        wireguard.tune_all()
-        if not self.long and not self.bgp:
-            # A late copy of a SYN leaves a half-open connection there (see `Load.burst`). It must expire in silence.
-            # With BGP, this would make the server reset connections whose handshake a link failure interrupts.
-            for tenant in self.nat_tenants:
-                lab.sysctl(tenant.outside.name, {"ipv4/tcp_synack_retries": 0})
-        await lab.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
+        await aio.concurrently([outside.start(self.bgp), guest.start_hypervisor()])
+        await aio.concurrently(tenant.start() for tenant in self.tenants)
+        await aio.fabricctl(API_HOST, "encryption status --wait")
+        await aio.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
         await self.events.await_active()
-        await lab.concurrently(lab.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
+        await aio.concurrently(aio.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
         await self.connections.reopen()
-        # The first connections wait for SNAT ports, as a burst does. Their half-open entries must expire first.
-        await asyncio.sleep(LATE_COPY_SECONDS)
+        await asyncio.sleep(NEW_INTERFACE_SECONDS)
 
     async def run_schedule(self, end):
         planned = list(self.events.planned().items())
@@ -95,13 +87,12 @@ class Soak:
         await event()
         # Drawn for all connections, so that the schedule does not depend on which of them are open.
         due = {each for each in self.connections.all if each.reader or self.random.random() < IDLE_SHARE_CHECKED}
-        await lab.concurrently([self.connections.verify(due.__contains__), asyncio.sleep(SETTLE_SECONDS)])
+        await aio.concurrently([self.connections.verify(due.__contains__), asyncio.sleep(SETTLE_SECONDS)])
         # Reopening waits for the powered-off host, so that its backends get long connections again.
         if name != "power_off":
             await self.connections.reopen()
-            if self.long:
-                await self.recorder.sample_usage()
-        await lab.sleep_until(end)
+            await self.recorder.sample_usage()
+        await aio.sleep_until(end)
         await self.recorder.sample()
 
 
@@ -112,8 +103,8 @@ async def works(path):
     return not error
 
 
-async def main(seed, seconds, long, bgp):
-    soak, errors = Soak(seed, seconds, long, bgp), []
+async def main(seed, arguments):
+    soak, errors = Soak(seed, arguments.seconds, arguments.bulk, arguments.bgp), []
     task = asyncio.create_task(soak.run())
     # A signal cancels only this task, so the clean-up always completes.
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
@@ -123,9 +114,9 @@ async def main(seed, seconds, long, bgp):
     except (Exception, asyncio.CancelledError) as error:
         errors = describe(error)
     finally:
-        await lab.down()
+        await aio.down()
     soak.recorder.log(f"done with FABRIC_SEED={seed}")
-    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, long, errors)
+    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, soak.has_bulk, errors)
 
 
 def describe(error):
@@ -134,7 +125,7 @@ def describe(error):
             return [line for each in error.exceptions for line in describe(each)]
         case asyncio.CancelledError():
             return ["interrupted"]
-        case lab.StepError():
+        case aio.StepError():
             return str(error).splitlines()
     return "".join(traceback.format_exception(error)).splitlines()
 
@@ -149,11 +140,11 @@ def prepare_process():
 
 
 if __name__ == "__main__":
-    long = bool(os.environ.get("FABRIC_LONG"))
     parser = argparse.ArgumentParser(prog="python3 -m soak", description=__doc__)
-    help_text = "duration of the load, which always includes one round of events (default 60, with FABRIC_LONG 1800)"
-    parser.add_argument("--seconds", type=int, default=1800 if long else 60, metavar="N", help=help_text)
+    help_text = "duration of the load, which always includes one round of events (default 1800)"
+    parser.add_argument("--seconds", type=int, default=1800, metavar="N", help=help_text)
     parser.add_argument("--bgp", action="store_true", help="gateways use BGP, and one network uses EVPN")
+    parser.add_argument("--no-bulk", dest="bulk", action="store_false", help="omit the 100,000 idle connections")
     arguments = parser.parse_args()
     prepare_process()
-    sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments.seconds, long, arguments.bgp)))
+    sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments)))

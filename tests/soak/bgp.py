@@ -4,7 +4,7 @@ import asyncio
 import json
 import time
 
-from . import lab, outside
+from . import aio, outside
 from .events import DWELL, MARGIN, Events
 from .guest import inner
 from .machine import Machine
@@ -26,7 +26,10 @@ class BgpTenant(NatTenant):
         await super().start()
         if self.metal:
             ipv4, ipv6 = self.metal.addresses
-            await lab.lab_sh("bgp", "machine", self.metal.name, "switch1", VNI, f"{ipv4}/24", f"{ipv6}/64")
+            await aio.lab_sh("bgp", "machine", self.metal.name, "switch1", VNI, f"{ipv4}/24", f"{ipv6}/64")
+
+    def peers_of(self, guest):
+        return super().peers_of(guest) + ([self.metal] if self.metal and guest.role == "floating" else [])
 
     def uplink(self):
         return dict(nodes=self.nodes, bgp={})
@@ -56,17 +59,17 @@ class BgpEvents(Events):
         await self.set_nodes([*outside.GATEWAY_NODES, API_HOST])
         await self.dwell()
         # A node stops forwarding as soon as it is removed, so it is drained first.
-        await lab.fabricctl(API_HOST, f"node drain {API_HOST}")
+        await aio.fabricctl(API_HOST, f"node drain {API_HOST}")
         await self.await_active()
         await self.dwell()
         self.recorder.log(f"  removing {API_HOST}")
         await self.set_nodes(outside.GATEWAY_NODES)
-        await lab.fabricctl(API_HOST, f"node undrain {API_HOST}")
+        await aio.fabricctl(API_HOST, f"node undrain {API_HOST}")
 
     async def set_nodes(self, nodes):
         for tenant in self.tenants:
             tenant.nodes = nodes
-        await lab.concurrently(tenant.apply() for tenant in self.tenants)
+        await aio.concurrently(tenant.apply() for tenant in self.tenants)
         await self.await_active(nodes)
 
     async def lose_carrier(self):
@@ -80,13 +83,12 @@ class BgpEvents(Events):
         self.recorder.log(f"  {link} of {node}")
         # Queries are attributed by their start, which is only estimated for lost ones.
         await asyncio.sleep(MARGIN)
-        await lab.lab_sh("bgp", "link", node, link, how)
+        cut = time.monotonic()
+        await aio.lab_sh("bgp", "link", node, link, how)
         await self.await_router(links(outside.GATEWAY_NODES) - {f"{node}-{link}"})
-        # dnsperf does not retry. TCP requests must still succeed.
-        rerouted = time.monotonic() + MARGIN
-        self.recorder.excuse(lambda failure: failure.kind == "dns" and failure.started < rerouted)
+        self.allow_lost_path(cut, time.monotonic() + MARGIN)
         await self.dwell()
-        await lab.lab_sh("bgp", "link", node, link, "up")
+        await aio.lab_sh("bgp", "link", node, link, "up")
         await self.await_active()
 
     async def restart_frr(self):
@@ -94,10 +96,10 @@ class BgpEvents(Events):
         servers = [guest for tenant in self.tenants if tenant.metal for guest in tenant.with_role("floating")]
         node = self.random.choice(sorted(set(outside.GATEWAY_NODES) - {guest.host for guest in servers}))
         self.recorder.log(f"  on {node}")
-        await lab.lab_sh("bgp", "stop", node)
+        await aio.lab_sh("bgp", "stop", node)
         await self.await_active([other for other in outside.GATEWAY_NODES if other != node])
         await self.dwell()
-        await lab.lab_sh("bgp", "start", node)
+        await aio.lab_sh("bgp", "start", node)
         await self.await_active()
 
     async def dwell(self):
@@ -105,7 +107,7 @@ class BgpEvents(Events):
         await self.connections.verify(lambda connection: connection.reader)
 
     def unplug(self):
-        return [lab.lab_sh("bgp", "link", PREFERRED_NODE, link, "silent") for link in LINKS]
+        return [aio.lab_sh("bgp", "link", PREFERRED_NODE, link, "silent") for link in LINKS]
 
     async def plug(self):
         """lab.sh has restored the links."""
@@ -116,13 +118,13 @@ class BgpEvents(Events):
 
     async def await_router(self, expected):
         async def uses_them():
-            tables = [await lab.run(outside.ROUTER, "ip", "-j", family, "route") for family in ("-4", "-6")]
+            tables = [await aio.run(outside.ROUTER, "ip", "-j", family, "route") for family in ("-4", "-6")]
             routes = [route for table in tables for route in json.loads(table) if route.get("protocol") == "bgp"]
             used = [{hop["dev"] for hop in route.get("nexthops", [route])} for route in routes]
             # Each tenant has an SNAT address and a pool in each family.
             return used == [expected] * 4 * len(self.tenants)
 
-        await lab.eventually(f"the router uses {' '.join(sorted(expected))}", uses_them)
+        await aio.eventually(f"the router uses {' '.join(sorted(expected))}", uses_them)
 
 
 def links(nodes):

@@ -1,4 +1,4 @@
-"""The 100,000 idle connections of the long run. Each path has a process, because open files are limited."""
+"""The 100,000 idle connections. Each path has a process, because open files are limited."""
 
 import math
 import socket
@@ -7,7 +7,9 @@ import time
 from contextlib import suppress
 from subprocess import PIPE
 
-from . import lab
+import lab
+
+from . import aio
 from .machine import LONG_PORTS
 
 TOTAL = 100_000
@@ -19,18 +21,18 @@ async def open_all(paths):
     """Returns the process that holds each path's connections."""
     command = ["env", "-C", lab.REPO / "tests", sys.executable, "-B", "-m", __name__]
     count = math.ceil(TOTAL / len(paths))
-    holders = {path: await lab.spawn(path.client.name, *command, path.address, count, stdin=PIPE) for path in paths}
+    holders = {path: await aio.spawn(path.client.name, *command, path.address, count, stdin=PIPE) for path in paths}
     for path, holder in holders.items():
         if (line := await holder.stdout.readline()) != b"open\n":
-            raise lab.StepError(f"idle connections on {path}: {(line + await holder.stdout.read()).decode()}")
+            raise aio.StepError(f"idle connections on {path}: {(line + await holder.stdout.read()).decode()}")
     return holders
 
 
 async def verify(recorder, holders):
-    reports = await lab.concurrently(holder.communicate(b"\n") for holder in holders.values())
+    reports = await aio.concurrently(holder.communicate(b"\n") for holder in holders.values())
     for (path, holder), (report, _) in zip(holders.items(), reports, strict=True):
         if holder.returncode:
-            raise lab.StepError(f"idle connections on {path}: {report.decode()}")
+            raise aio.StepError(f"idle connections on {path}: {report.decode()}")
         for answered in report.split():
             recorder.record("bulk", path, None if int(answered) else "no answer")
 

@@ -7,7 +7,9 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
-from . import lab
+import lab
+
+from . import aio
 from .machine import LONG_PORTS
 from .tenant import Path
 
@@ -69,11 +71,6 @@ class Connection:
             await self.exchange()
             await asyncio.sleep(0.2)
 
-    def keep_alive(self):
-        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option in socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL:
-            self.sock.setsockopt(socket.IPPROTO_TCP, option, 2)
-
     def close(self):
         self.sock.close()
         self.sock = None
@@ -87,9 +84,7 @@ class Connection:
 class LongConnections:
     def __init__(self, recorder, paths):
         self.recorder, self.paths = recorder, paths
-        # Behind a node port, only a client that sends learns of a lost backend.
-        kinds = {path: [False, path.name != "node-port-lb"] * PER_PATH for path in paths}
-        self.all = [Connection(path, reader) for path in paths for reader in kinds[path]]
+        self.all = [Connection(path, reader) for path in paths for reader in [False, True] * PER_PATH]
 
     def select(self, predicate):
         return [connection for connection in self.all if connection.sock and predicate(connection)]
@@ -114,7 +109,7 @@ class LongConnections:
 
     async def attempt(self, kind, connections, action, since=None, expected=None):
         deadline = (since or time.monotonic()) + DEADLINE
-        outcomes = await lab.concurrently(outcome(action(connection), deadline) for connection in connections)
+        outcomes = await aio.concurrently(outcome(action(connection), deadline) for connection in connections)
         for connection, result in zip(connections, outcomes, strict=True):
             error = f"{'reader' if connection.reader else 'idle'}: {result}" if result != expected else None
             self.recorder.record(kind, connection.path, error)
@@ -140,6 +135,6 @@ async def outcome(action, deadline):
 
 async def abort_at_servers(connections):
     """Removes the servers' ends, whose retransmissions would otherwise count against later events."""
-    for server in {connection.server for connection in connections} & lab.namespaces:
+    for server in {connection.server for connection in connections} & aio.namespaces:
         peers = [f"dst [{each.source}]:{each.source_port}" for each in connections if each.server == server]
-        await lab.run(server, "ss", "--kill", "--tcp", f"sport = {LONG_PORTS[0]} and ( {' or '.join(peers)} )")
+        await aio.run(server, "ss", "--kill", "--tcp", f"sport = {LONG_PORTS[0]} and ( {' or '.join(peers)} )")

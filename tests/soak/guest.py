@@ -13,7 +13,9 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from . import lab
+import lab
+
+from . import aio
 from .machine import Machine, configure
 
 HYPERVISOR = "hypervisor"
@@ -21,7 +23,7 @@ serials = itertools.count(1)
 
 
 async def start_hypervisor():
-    await lab.add_namespace(HYPERVISOR, {"ipv6/conf/default/disable_ipv6": 1})
+    await aio.add_namespace(HYPERVISOR, {"ipv6/conf/default/disable_ipv6": 1})
 
 
 def inner(subnet, number):
@@ -53,41 +55,38 @@ class Guest(Machine):
     async def boot(self):
         # The holders of a floating IP must not collide with each other's TIME-WAIT sockets at a server.
         first_port = 20000 + self.number % 2 * 20000
-        await lab.add_namespace(self.name, {"ipv4/ip_local_port_range": f"{first_port} {first_port + 19999}"})
-        await lab.ip(
+        await aio.add_namespace(self.name, {"ipv4/ip_local_port_range": f"{first_port} {first_port + 19999}"})
+        await aio.ip(
             HYPERVISOR,
             f"link add {self.tap} up type bridge mcast_snooping 0",
             f"link add {self.tap}-guest up master {self.tap} type veth peer name eth0 netns {lab.netns(self.name)}",
         )
         await self.add_tap(self.host)
-        await lab.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
+        await aio.ip(HYPERVISOR, f"link set {self.tap}-{self.host} master {self.tap}")
         if self.apply_binding:
-            await lab.eventually(f"{self.name} is attached", lambda: self.is_seen_by(self.host))
+            await aio.eventually(f"{self.name} is attached", lambda: self.is_seen_by(self.host))
         else:
             await self.endpoint_command(self.host, "attach")
         link = f"link set eth0 address {self.mac} mtu {self.mtu}"
-        routers = inner(self.subnet, 1)
-        # Health checks come from the router's address, and their ACKs are late whenever the daemon waits for a CPU.
-        patient = [f"route add {router} dev eth0 rto_min 10s" for router in routers]
-        await lab.ip(self.name, link, *configure("eth0", self.addresses, routers), *patient)
+        await aio.ip(self.name, link, *configure("eth0", self.addresses, inner(self.subnet, 1)))
         if self.role != "client":
             await self.serve()
 
     async def destroy(self):
         """Cuts the link first, so that no FIN or RST leaves the guest."""
-        await lab.ip(HYPERVISOR, f"link delete {self.tap}-guest", f"link delete {self.tap}")
+        await aio.ip(HYPERVISOR, f"link delete {self.tap}-guest", f"link delete {self.tap}")
         await self.remove()
 
     async def delete_tap(self, host):
-        await lab.ip(HYPERVISOR, f"link delete {self.tap}-{host}")
+        await aio.ip(HYPERVISOR, f"link delete {self.tap}-{host}")
 
     async def add_tap(self, host):
         port = f"{self.tap}-{host}"
-        await lab.ip(HYPERVISOR, f"link add {port} up type veth peer name {self.tap} netns {lab.netns(host)}")
-        await lab.ip(host, f"link set {self.tap} up")
+        await aio.ip(HYPERVISOR, f"link add {port} up type veth peer name {self.tap} netns {lab.netns(host)}")
+        await aio.ip(host, f"link set {self.tap} up")
 
     async def endpoint_command(self, host, action):
-        await lab.fabricctl(host, f"endpoint {action} {self.domain}/{self.endpoint} --interface {self.tap}")
+        await aio.fabricctl(host, f"endpoint {action} {self.domain}/{self.endpoint} --interface {self.tap}")
 
     async def migrate(self, destination):
         """Returns the times of the cutover and of the moment when all hosts know of it."""
@@ -96,18 +95,18 @@ class Guest(Machine):
         if self.apply_binding:
             self.standby_host = destination
             await self.apply_binding()
-            await lab.eventually(f"{destination} has a port for {self.name}", lambda: self.has_port_on(destination))
-            await lab.fabricctl(destination, "status --wait")
+            await aio.eventually(f"{destination} has a port for {self.name}", lambda: self.has_port_on(destination))
+            await aio.fabricctl(destination, "status --wait")
         else:
             await self.endpoint_command(destination, "attach --standby")
         cutover = time.monotonic()
         unplug, plug = f"link set {self.tap}-{source} nomaster", f"link set {self.tap}-{destination} master {self.tap}"
-        await lab.ip(HYPERVISOR, unplug, plug)
+        await aio.ip(HYPERVISOR, unplug, plug)
         self.announce()
         self.host, self.standby_host = destination, None
-        for host in lab.HOSTS:
-            await lab.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
-        await lab.concurrently(lab.fabricctl(host, "status --wait") for host in lab.HOSTS)
+        for host in aio.HOSTS:
+            await aio.eventually(f"{host} sees {self.name} on {destination}", lambda host=host: self.is_seen_by(host))
+        await aio.concurrently(aio.fabricctl(host, "status --wait") for host in aio.HOSTS)
         known = time.monotonic()
         await self.delete_tap(source)
         await (self.apply_binding() if self.apply_binding else self.endpoint_command(source, "detach"))
@@ -121,8 +120,8 @@ class Guest(Machine):
             raw.sendto(frame, ("eth0", 0))
 
     async def has_port_on(self, host):
-        return self.tap in (await lab.fabricctl(host, "status")).split()
+        return self.tap in (await aio.fabricctl(host, "status")).split()
 
     async def is_seen_by(self, host):
-        status = (await lab.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]
+        status = (await aio.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]
         return (status.get("attachment") or {}).get("name") == self.host

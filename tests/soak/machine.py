@@ -5,7 +5,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from . import lab
+import lab
+
+from . import aio
 
 # Long connections use several ports, because SNAT limits the connections per destination address and port.
 LONG_PORTS = range(8000, 8016)
@@ -35,26 +37,26 @@ class Machine:
     async def serve(self):
         """Starts HTTP, DNS and TFTP servers."""
         listen = "".join(f"listen [::]:{port} ipv6only=off backlog=4096;" for port in [80, *LONG_PORTS])
-        config = lab.FILES / f"{self.name}.conf"
-        config.write_text(NGINX.format(files=lab.FILES, name=self.name, listen=listen))
+        config = aio.FILES / f"{self.name}.conf"
+        config.write_text(NGINX.format(files=aio.FILES, name=self.name, listen=listen))
         dnsmasq = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
         # On a busy machine the clients must slow down, not the servers: requests would time out and sockets overflow.
         http = f"nice -n -10 nginx -c {config}"
         dns = f"nice -n -10 {dnsmasq} --host-record=soak.test,192.0.2.99"
         # TFTP has its own process, because it waits for the kernel's link lock.
-        tftp = f"{dnsmasq} --port=0 --enable-tftp --quiet-tftp --tftp-root={lab.FILES}"
-        with (lab.FILES / f"{self.name}.log").open("a") as log:
+        tftp = f"{dnsmasq} --port=0 --enable-tftp --quiet-tftp --tftp-root={aio.FILES}"
+        with (aio.FILES / f"{self.name}.log").open("a") as log:
             for command in http, dns, tftp:
-                self.processes.append(await lab.spawn(self.name, *command.split(), stdout=log))
-        await lab.eventually(f"the servers of {self.name} listen", self.listens)
+                self.processes.append(await aio.spawn(self.name, *command.split(), stdout=log))
+        await aio.eventually(f"the servers of {self.name} listen", self.listens)
 
     def listens(self):
         ports = [("tcp6", LONG_PORTS[-1]), ("udp6", 53), ("udp6", 69)]
         return all(f":{port:04X} " in self.read_proc(table) for table, port in ports)
 
     async def remove(self):
-        await lab.stop(self.processes)
-        await lab.delete_namespace(self.name)
+        await aio.stop(self.processes)
+        await aio.delete_namespace(self.name)
 
     def counters(self):
         """The kernel's SNMP counters, named as by nstat."""
@@ -71,8 +73,8 @@ class Machine:
 
 def write_served_files():
     for name, size in ("empty", 0), ("page", PAGE_BYTES), ("stream", 1 << 30):
-        (lab.FILES / name).touch()
-        os.truncate(lab.FILES / name, size)
+        (aio.FILES / name).touch()
+        os.truncate(aio.FILES / name, size)
 
 
 def configure(interface, addresses, routers=()):

@@ -1,53 +1,44 @@
-"""Collects results and counters, and attributes them to the event that was in progress."""
+"""Collects results, counters and allowances, with their times."""
 
 import asyncio
 import time
 from collections import Counter
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from . import lab
-from .tenant import API_HOST, Path
+import lab
 
-RETRANSMISSION_COUNTERS = ["TcpExtTCPTimeouts", "TcpExtTCPSynRetrans"]
-
-
-@dataclass
-class Failure:
-    kind: str
-    path: Path
-    error: str
-    started: float
+from . import aio
+from .allowances import NO_DOMAIN, RETRANSMISSIONS, Allowance, Symptom, gone, target
+from .tenant import API_HOST
 
 
-@dataclass
+@dataclass(eq=False)
 class Phase:
     """The time from the start of one event to the start of the next."""
 
     event: str
     started: float
-    # Predicates for the failures that this event is allowed to cause.
-    excuses: list = field(default_factory=list)
-    # Growth by (reason, host, endpoint) and by (machine, counter).
-    drops: Counter = field(default_factory=Counter)
-    retransmissions: Counter = field(default_factory=Counter)
     usage: dict = field(default_factory=dict)
 
 
 class Recorder:
     def __init__(self, tenants):
         self.tenants = tenants
-        self.hosts = list(lab.HOSTS)
+        self.hosts = list(aio.HOSTS)
         self.containers = set()
         self.phases = [Phase("set-up", time.monotonic())]
         self.successes = Counter()
-        self.failures = []
+        self.failures, self.drops, self.retransmissions = [], [], []
+        self.allowances = []
+        # The time and the values of the last sample, by host or machine.
         self.previous = {}
-        self.uncounted = Counter()
         self.sampling = asyncio.Lock()
 
     def begin(self, event):
-        self.phases.append(Phase(event, time.monotonic()))
+        now = time.monotonic()
+        for allowance in self.allowances:
+            allowance.end = allowance.end or now
+        self.phases.append(Phase(event, now))
         self.log(event)
 
     def log(self, text):
@@ -56,13 +47,16 @@ class Recorder:
     def elapsed(self, moment):
         return moment - self.phases[0].started
 
-    def excuse(self, predicate):
-        self.phases[-1].excuses.append(predicate)
+    def allow(self, cause, subjects, start=None, end=None, limit=None):
+        """Subjects are machines or names. The window defaults to the rest of the event."""
+        names = {getattr(subject, "name", subject) for subject in subjects}
+        self.allowances.append(Allowance(cause, names, start or time.monotonic(), end, limit))
 
     def record(self, kind, path, error, age=0):
         """Records the result of something that started `age` seconds ago."""
         if error:
-            self.failures.append(Failure(kind, path, error, time.monotonic() - age))
+            started, subjects = time.monotonic() - age, {path.client.name, target(path.tenant, path.address)}
+            self.failures.append(Symptom(kind, frozenset(subjects), f"{path}: {error}", started, started))
         else:
             self.successes[kind, path] += 1
 
@@ -70,40 +64,31 @@ class Recorder:
         return next(phase for phase in reversed(self.phases) if phase.started <= moment)
 
     async def sample(self):
-        """Adds the counters' growth to the current phase. Call it also before removing anything that has counters."""
+        """Records the counters' growth. Call it also before removing anything that has counters."""
         async with self.sampling:
-            reports = await lab.concurrently(lab.query(host, "drops") for host in self.hosts)
+            reports = await aio.concurrently(aio.query(host, "drops") for host in self.hosts)
             for host, rows in zip(self.hosts, reports, strict=True):
                 drops = Counter()
                 for row in rows:
-                    drops[row["reason"], host, f"{row['domain'] or '-'}/{row['endpoint'] or '-'}"] += row["packets"]
-                self.phases[-1].drops += self.growth(host, drops)
-            machines = [machine for tenant in self.tenants for machine in [tenant.outside, *tenant.guests]]
-            self.count_retransmissions([*machines, *self.containers])
+                    drops[row["reason"], subject_of(row)] += row["packets"]
+                self.drops += self.growth(host, drops, f" on {host}")
+            for machine in [*(machine for tenant in self.tenants for machine in tenant.machines()), *self.containers]:
+                if machine.name in aio.namespaces:
+                    counters = machine.counters()
+                    current = Counter({(name, machine.name): counters[name] for name in RETRANSMISSIONS})
+                    self.retransmissions += self.growth(machine, current)
 
-    def count_retransmissions(self, machines):
-        for machine in machines:
-            if machine.name in lab.namespaces:
-                counters = machine.counters()
-                current = Counter({(machine.name, name): counters[name] for name in RETRANSMISSION_COUNTERS})
-                growth = self.growth(machine, current)
-                if not self.uncounted[machine]:
-                    self.phases[-1].retransmissions += growth
-
-    @contextmanager
-    def ignoring_retransmissions(self, machines):
-        """Discards what these machines have retransmitted since they were last counted, up to the end of the block."""
-        self.uncounted.update(machines)
-        try:
-            yield
-            self.count_retransmissions(machines)
-        finally:
-            self.uncounted.subtract(machines)
-
-    def growth(self, source, current):
-        growth = current - self.previous.get(source, Counter())
-        self.previous[source] = current
-        return growth
+    def growth(self, source, current, place=""):
+        since, before = self.previous.get(source, (self.phases[-1].started, Counter()))
+        # An event begins just after a sample, and its allowances must not cover the time before it.
+        since, now = max(since, self.phases[-1].started + 1e-6), time.monotonic()
+        self.previous[source] = now, current
+        if len(self.phases) == 1:
+            return []
+        return [
+            Symptom(kind, frozenset([subject]), f"{kind} {subject}{place}", since, now, count)
+            for (kind, subject), count in (current - before).items()
+        ]
 
     async def sample_usage(self):
         usage = self.phases[-1].usage
@@ -111,9 +96,22 @@ class Recorder:
             pid = (lab.STATE / host / "pid").read_text().split()[0]
             with open(f"/proc/{pid}/status") as status:
                 usage[f"RSS in MiB of {host}"] = int(status.read().split("VmRSS:")[1].split()[0]) / 1024
-        tables = [(await lab.query(host, "status"))["datapath"]["connections"] for host in self.hosts]
+        tables = [(await aio.query(host, "status"))["datapath"]["connections"] for host in self.hosts]
         for state in "established", "half_open":
             usage[f"{state} conntrack entries"] = sum(table[state] for table in tables)
         for tenant in self.tenants:
-            ports = (await lab.query(API_HOST, f"get gateway {tenant.name}/out"))["status"].get("ports", [])
+            ports = (await aio.query(API_HOST, f"get gateway {tenant.name}/out"))["status"].get("ports", [])
             usage[f"SNAT ports of {tenant.name}"] = sum(endpoint["allocated"] for endpoint in ports)
+
+
+def subject_of(row):
+    """The machine that a row of `fabricctl drops` is charged to."""
+    match row["domain"], row["endpoint"]:
+        case None, _:
+            return NO_DOMAIN
+        case domain, None:
+            return gone(domain)
+        case domain, endpoint if endpoint == "host" or endpoint.startswith("vm-"):
+            return f"{domain}-{endpoint}"
+        case domain, _:
+            return f"{domain}-container"

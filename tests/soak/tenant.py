@@ -3,7 +3,9 @@
 import json
 from dataclasses import dataclass
 
-from . import lab, outside
+import lab
+
+from . import aio, outside
 from .guest import Guest, inner
 from .machine import LONG_PORTS, Machine
 from .outside import external
@@ -11,7 +13,7 @@ from .outside import external
 FRONT, BACK = 1, 2
 NETWORKS = {FRONT: "front", BACK: "back"}
 # The gateway node that is normally active, and gets powered off. It runs one backend of each tenant and no other guest.
-PREFERRED_NODE, *OTHER_HOSTS = lab.HOSTS
+PREFERRED_NODE, *OTHER_HOSTS = aio.HOSTS
 # Every tenant's protected policy rejects connections to this port.
 REJECTED_PORT = 81
 METADATA_ADDRESS = "198.51.100.254"
@@ -66,14 +68,17 @@ class Tenant:
     def with_role(self, role):
         return [guest for guest in self.guests if guest.role == role]
 
+    def machines(self):
+        return [self.outside, *self.guests]
+
     async def start(self):
         await self.apply()
-        await lab.concurrently([outside.add_machine(self.outside), *(guest.boot() for guest in self.guests)])
+        await aio.concurrently([outside.add_machine(self.outside), *(guest.boot() for guest in self.guests)])
 
     async def apply(self):
         domain = dict(kind="Domain", name=self.name, spec=dict(defaultPolicy="deny", **self.tunnels))
         objects = [dict(kind=kind, domain=self.name, name=name, spec=spec) for kind, name, spec in self.objects()]
-        await lab.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
+        await aio.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
 
     def objects(self):
         if self.index % 2:
@@ -134,20 +139,17 @@ class SameHostTenant(Tenant):
         super().__init__(name, index, tunnels)
         self.local_backend = self.add_guest("local", self.client.host)
         self.add_guest("local", API_HOST)
-        # With two addresses for one backend, a client may reuse a port that the backend still holds in TIME-WAIT.
-        self.proxy = self.add_guest("proxy", self.client.host)
         self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
 
     def objects(self):
         yield from super().objects()
         backends = dict(selector=selector("local"), sameHost=True)
-        yield "LoadBalancer", "local", dict(addresses=self.internal, ports=served_ports(), backends=backends)
-        proxy = dict(intercept=self.intercepted, network=NETWORKS[BACK], backends=dict(selector=selector("proxy")))
-        yield "LoadBalancer", "proxy", dict(**proxy, ports=served_ports())
+        addresses = dict(addresses=self.internal, intercept=self.intercepted, network=NETWORKS[BACK])
+        yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
 
     def paths(self):
         paths = self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
-        paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.proxy)
+        paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
         return super().paths() + paths
 
 
@@ -179,6 +181,16 @@ class NatTenant(Tenant):
             lab.sysctl(API_HOST, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
         await super().start()
 
+    def addresses_of(self, guest):
+        """The addresses at which a guest may get requests."""
+        shared = {"web": self.internal + self.public + self.host_port, "floating": self.floating}
+        return guest.addresses + shared.get(guest.role, ())
+
+    def peers_of(self, guest):
+        """The guest, and the machines with which it has connections that carry load."""
+        peers = {"client": self.with_role("web") + self.with_role("spare"), "web": [self.client]}
+        return [guest, self.outside, *peers.get(guest.role, [])]
+
     def uplink(self):
         return dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
 
@@ -201,12 +213,12 @@ class NatTenant(Tenant):
 
     async def await_backends(self):
         async def are_healthy():
-            backends = (await lab.query(API_HOST, f"get loadbalancer {self.name}/web"))["status"].get("backends", [])
+            backends = (await aio.query(API_HOST, f"get loadbalancer {self.name}/web"))["status"].get("backends", [])
             healthy = {backend["address"] for backend in backends if backend["state"] == "healthy"}
             serving = [guest for guest in self.with_role("web") if guest not in self.draining]
             return healthy == {address for guest in serving for address in guest.addresses}
 
-        await lab.eventually(f"the backends of {self.name} are healthy", are_healthy)
+        await aio.eventually(f"the backends of {self.name} are healthy", are_healthy)
 
     def paths(self):
         # The guest that does not hold the floating IP uses SNAT meanwhile.

@@ -1,4 +1,4 @@
-"""The lab named by FABRIC_LAB, as `deploy/lab.sh bgp up` makes it."""
+"""The lab of `deploy/lab.sh` that FABRIC_LAB names: its namespaces, commands in them, and Fabric's API."""
 
 import ctypes
 import json
@@ -9,8 +9,10 @@ import unittest
 from contextlib import contextmanager
 from pathlib import Path
 
-ID = os.environ["FABRIC_LAB"]
-SCRIPT = Path(__file__).resolve().parents[2] / "deploy/lab.sh"
+# Without FABRIC_LAB, the caller creates the lab. tests/run.sh removes one of this name if its process was killed.
+ID = os.environ.get("FABRIC_LAB", f"t{os.getpid()}-py")
+REPO = Path(__file__).resolve().parents[1]
+SCRIPT = REPO / "deploy/lab.sh"
 STATE = Path("/run/fabric-lab") / ID
 HOSTS = ["fab1", "fab2", "fab3"]
 API_HOST = "fab3"
@@ -32,7 +34,7 @@ def command_in(namespace, *command):
 
 def run(namespace, *command, stdin="", status=0):
     """Returns the output, with the errors unless `status` is 0. `status=None` accepts any exit status."""
-    done = subprocess.run(command_in(namespace, *command), input=stdin, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command_in(namespace, *command), input=stdin, capture_output=True, text=True, timeout=600)
     assert status in (None, done.returncode), f"{command} returned {done.returncode}: {done.stdout}{done.stderr}"
     return done.stdout if status == 0 else done.stdout + done.stderr
 
@@ -49,9 +51,16 @@ def vtysh(name, *commands):
     return lab_sh("bgp", "cli", name, *(word for command in commands for word in ("-c", command)))
 
 
+def binaries():
+    return Path((STATE / "bin").read_text().strip())
+
+
+def api(host):
+    return f"unix:{STATE}/{host}/api.sock"
+
+
 def fabricctl_command(command, host=API_HOST):
-    binaries = Path((STATE / "bin").read_text().strip())
-    return [binaries / "fabricctl", "--api", f"unix:{STATE}/{host}/api.sock", *command.split()]
+    return [binaries() / "fabricctl", "--api", api(host), *command.split()]
 
 
 def fabricctl(command, host=API_HOST, **options):
@@ -69,10 +78,14 @@ def apply(domain, *objects, **options):
     return fabricctl("apply --wait -f -", stdin="\n---\n".join(map(json.dumps, manifests)), **options)
 
 
-def add_namespace(name):
-    # lab.sh removes the namespaces in this file, also after a test was killed.
+def register_namespace(name):
+    """Makes lab.sh remove the namespace with the lab, also after a test was killed."""
     with (STATE / "namespaces").open("a") as file:
         print(netns(name), file=file)
+
+
+def add_namespace(name):
+    register_namespace(name)
     run(None, "ip", "netns", "add", netns(name))
     ip(name, "link set lo up")
 
@@ -81,10 +94,21 @@ def delete_namespace(name):
     run(None, "ip", "netns", "delete", netns(name))
 
 
+def sysctl(namespace, values):
+    """Sets parameters by their paths below /proc/sys/net."""
+    with inside(namespace):
+        for key, value in values.items():
+            Path("/proc/sys/net", key).write_text(str(value))
+
+
 @contextmanager
 def inside(namespace):
-    """Moves this thread into a namespace. A socket stays in the namespace in which it was made."""
-    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{netns(namespace)}") as target:
+    """Moves this thread into a namespace, given by name or as a Path. A socket stays where it was made.
+
+    The block must not await, or other tasks would run there too.
+    """
+    path = namespace if isinstance(namespace, Path) else f"/run/netns/{netns(namespace)}"
+    with open("/proc/thread-self/ns/net") as original, open(path) as target:
         if libc.setns(target.fileno(), CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
         try:
@@ -104,9 +128,9 @@ def background(namespace, *command, **options):
             process.kill()
 
 
-def eventually(observe, expected=True, seconds=DEADLINE):
+def eventually(observe, expected=True, seconds=DEADLINE, interval=0.05):
     """Waits until `observe()` returns the expected value."""
     deadline = time.monotonic() + seconds
     while (observed := observe()) != expected:
         assert time.monotonic() < deadline, f"expected {expected!r}, and still {observed!r} after {seconds} s"
-        time.sleep(0.05)
+        time.sleep(interval)

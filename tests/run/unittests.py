@@ -1,4 +1,4 @@
-"""Runs the tests in this folder with unittest's arguments, and prints the summary line that tests/run.sh counts."""
+"""usage: unittests.py FOLDER [UNITTEST-ARGUMENT…]. Prints the summary line that tests/run.sh counts."""
 
 import resource
 import sys
@@ -7,7 +7,9 @@ from pathlib import Path
 
 _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-arguments = ["run.sh", "discover", "--verbose", "--start-directory", str(Path(__file__).parent), *sys.argv[1:]]
+# For the module `lab`.
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+arguments = ["run.sh", "discover", "--verbose", "--start-directory", *sys.argv[1:]]
 result = unittest.main(module=None, argv=arguments, exit=False).result
 # A test counts once, however many of its subtests fail.
 failed = {getattr(test, "test_case", test).id() for test, _ in result.failures + result.errors}

@@ -1,27 +1,23 @@
-"""The hosts of deploy/lab.sh, and the namespaces and processes that the test adds to them."""
+"""The commands of the module `lab` as coroutines, and the processes and namespaces that the test adds to the lab."""
 
 import asyncio
-import ctypes
 import json
 import os
 import shutil
 import subprocess
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, STDOUT
 
-REPO = Path(__file__).resolve().parents[2]
-BINARIES = Path(os.environ.get("FABRIC_BIN", REPO / "target/debug")).resolve()
-LAB_ID = f"t{os.getpid()}-soak"
-LAB_SH = [REPO / "deploy/lab.sh", "--id", LAB_ID]
-STATE = Path("/run/fabric-lab") / LAB_ID
-FILES = STATE / "soak"
-KEPT_LOGS = REPO / "target/soak-logs"
-HOSTS = ["fab1", "fab2", "fab3", "fab4"]
-CLONE_NEWNET = 0x40000000
+import lab
 
-libc = ctypes.CDLL(None, use_errno=True)
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", lab.REPO / "target"))
+BINARIES = Path(os.environ.get("FABRIC_BIN", TARGET / "release")).resolve()
+FILES = lab.STATE / "soak"
+KEPT_LOGS = TARGET / "soak-logs"
+HOSTS = ["fab1", "fab2", "fab3", "fab4"]
+
 children = []
 namespaces = set()
 
@@ -31,8 +27,7 @@ class StepError(Exception):
 
 
 async def up():
-    # On a shared disk, one slow fsync would stall all four hosts at once.
-    os.environ.update(FABRIC_BIN=str(BINARIES), FABRIC_TMPFS="1")
+    os.environ.update(FABRIC_BIN=str(BINARIES))
     await lab_sh("up", "--hosts", len(HOSTS), "--empty")
     FILES.mkdir()
 
@@ -40,64 +35,36 @@ async def up():
 async def down():
     await stop(children)
     KEPT_LOGS.mkdir(parents=True, exist_ok=True)
-    for log in STATE.glob("*/log"):
+    for log in lab.STATE.glob("*/log"):
         shutil.copy(log, KEPT_LOGS / f"{log.parent.name}.log")
-    batch = "".join(f"netns delete {netns(name)}\n" for name in namespaces)
+    batch = "".join(f"netns delete {lab.netns(name)}\n" for name in namespaces)
     subprocess.run(["ip", "-force", "-batch", "-"], input=batch, text=True)
-    if STATE.exists():
-        subprocess.run([*LAB_SH, "down"], check=True)
+    if lab.STATE.exists():
+        lab.lab_sh("down")
 
 
 async def lab_sh(*arguments):
-    await run(None, *LAB_SH, *arguments)
+    await run(None, lab.SCRIPT, "--id", lab.ID, *arguments)
 
 
 async def fabricctl(host, command, stdin=""):
-    return await run(host, BINARIES / "fabricctl", "--api", api(host), *command.split(), stdin=stdin)
+    return await run(host, *lab.fabricctl_command(command, host), stdin=stdin)
 
 
 async def query(host, command):
     return json.loads(await fabricctl(host, f"{command} -o json"))
 
 
-def api(host):
-    return f"unix:{STATE}/{host}/api.sock"
-
-
-def netns(name):
-    return f"{LAB_ID}-{name}"
-
-
 async def add_namespace(name, sysctls=None):
-    # lab.sh removes the namespaces in this file, also after the test was killed.
-    with (STATE / "namespaces").open("a") as file:
-        print(netns(name), file=file)
+    lab.register_namespace(name)
     namespaces.add(name)
-    await run(None, "ip", "netns", "add", netns(name))
-    sysctl(name, {"ipv6/conf/default/accept_dad": 0, "ipv6/conf/default/accept_ra": 0, **(sysctls or {})})
+    await run(None, "ip", "netns", "add", lab.netns(name))
+    lab.sysctl(name, {"ipv6/conf/default/accept_dad": 0, "ipv6/conf/default/accept_ra": 0, **(sysctls or {})})
 
 
 async def delete_namespace(name):
-    await run(None, "ip", "netns", "delete", netns(name))
+    await run(None, "ip", "netns", "delete", lab.netns(name))
     namespaces.remove(name)
-
-
-def sysctl(namespace, values):
-    with inside(namespace):
-        for key, value in values.items():
-            Path("/proc/sys/net", key).write_text(str(value))
-
-
-@contextmanager
-def inside(namespace):
-    """Moves this thread into a namespace. The block must not await, or other tasks would run there too."""
-    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{netns(namespace)}") as target:
-        if libc.setns(target.fileno(), CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
-        try:
-            yield
-        finally:
-            libc.setns(original.fileno(), CLONE_NEWNET)
 
 
 async def ip(namespace, *commands):
@@ -114,8 +81,7 @@ async def run(namespace, *command, stdin=""):
 
 async def spawn(namespace, *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT):
     """Starts a process that ends with the test, even if the test is killed."""
-    enter = ["nsenter", f"--net=/run/netns/{netns(namespace)}"] if namespace else []
-    command = map(str, ["setpriv", "--pdeathsig", "TERM", *enter, *command])
+    command = ["setpriv", "--pdeathsig", "TERM", *lab.command_in(namespace, *command)]
     process = await asyncio.create_subprocess_exec(*command, stdin=stdin, stdout=stdout, stderr=stderr, process_group=0)
     children[:] = [child for child in children if child.returncode is None] + [process]
     return process
