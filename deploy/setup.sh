@@ -12,6 +12,7 @@ source "$here/lab/toolchain.sh"
 readonly BPF_LINKER=0.13.0
 readonly CARGO_DENY=0.20.2
 readonly CARGO_DEB=3.8.0
+readonly ACTIONLINT=1.7.12
 readonly NETAVARK=1.17.2
 readonly PODMAN=5.8.2
 readonly KUBERNETES=1.34.3
@@ -32,7 +33,8 @@ usage: setup.sh [--for GROUP]…
   package  for deploy/package.sh: cargo-deb
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
-           Podman, Chromium, Node.js, promtool, linters, cargo-deny; cloud-init, unpacked in ~/.cache/fabric/cloud-init
+           Podman, Chromium, Node.js, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init and, if micromamba
+           is on the path, actionlint
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
 USAGE
@@ -177,6 +179,16 @@ install_netavark() {
     fi
 }
 
+# Debian 12 does not have it.
+install_actionlint() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/actionlint
+    command -v micromamba >/dev/null && ! compgen -G "$prefix/conda-meta/actionlint-$ACTIONLINT-*" >/dev/null || return 0
+    say "installing actionlint $ACTIONLINT from conda-forge in $prefix"
+    rm -rf "$prefix"
+    quietly "$log" retry 3 micromamba create -y -p "$prefix" --override-channels -c conda-forge --no-deps \
+        "actionlint=$ACTIONLINT" || die "actionlint cannot be installed"
+}
+
 # Debian 12 has no kubelet or API server.
 install_kubernetes() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/kubernetes versions="kubernetes=$KUBERNETES cni-plugins=$CNI_PLUGINS"
@@ -284,6 +296,7 @@ main() {
     if [[ -n ${groups[tests]:-} ]]; then
         install_lints
         install_cargo_deny
+        install_actionlint
         install_console_tools
         unpack_cloud_init
     fi

@@ -1,25 +1,27 @@
 # shellcheck shell=bash
-# Runs CPU-bound stages in turn beside the other tests, which often wait.
-# shellcheck disable=SC2154 # logs is set by run.sh
+# Compiles with idle CPU time while the tests wait. No test runs in the background.
+# shellcheck disable=SC2154 # logs and selected are set by run.sh
 
-readonly -a BACKGROUND=(kernels ansible clippy)
+declare -a background_stages=()
 background=
 
 start_background() {
     local name status
+    for name in release clippy; do
+        ! is_among "$name" "${selected[@]}" || background_stages+=("$name")
+    done
     # Job control gives the job a process group that stop_background can end.
     set -m
-    for name in "${BACKGROUND[@]}"; do
-        status=0
-        "run_$name" &>"$logs/$name.output" || status=$?
-        echo "$status" >"$logs/$name.status"
-    done </dev/null &
+    {
+        chrt --idle --pid 0 "$BASHPID"
+        for name in "${background_stages[@]}"; do
+            status=0
+            "run_$name" &>"$logs/$name.output" || status=$?
+            echo "$status" >"$logs/$name.status"
+        done
+    } </dev/null &
     background=$!
     set +m
-}
-
-runs_in_background() {
-    [[ -n $background && " ${BACKGROUND[*]} " == *" $1 "* ]]
 }
 
 # await_background STAGE: prints its output and returns its exit code.
@@ -29,7 +31,7 @@ await_background() {
 }
 
 stop_background() {
-    [[ -n $background && ! -e $logs/${BACKGROUND[-1]}.status ]] || return 0
+    [[ -n $background && ! -e $logs/clippy.status ]] || return 0
     kill -- "-$background" 2>/dev/null || true
     wait "$background" || true
 }

@@ -1,6 +1,11 @@
 # shellcheck shell=bash
 # The format and lint stages.
 
+# cannot_run REASON: makes the stage count as skipped.
+cannot_run() {
+    printf '%s\n' "skipped: $1" "test result: ok. 0 passed; 0 failed; 1 ignored"
+}
+
 run_format() {
     cargo fmt --all --check && cargo fmt --manifest-path datapath/ebpf/Cargo.toml --check &&
         cargo fmt --manifest-path datapath/sdk/Cargo.toml --check
@@ -48,14 +53,22 @@ run_advisories() {
     if timeout 30 cargo deny fetch db &>/dev/null; then
         cargo deny --locked check advisories
     else
-        echo "skipped: the advisory database is unreachable"
-        echo "test result: ok. 0 passed; 0 failed; 1 ignored"
+        cannot_run "the advisory database is unreachable"
     fi
 }
 
 run_ruff() {
     local ruff=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/python/bin/ruff
     "$ruff" check --no-cache && "$ruff" format --no-cache --check
+}
+
+run_workflow() {
+    local PATH=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/actionlint/bin:$PATH
+    if command -v actionlint >/dev/null; then
+        actionlint .github/workflows/*.yml
+    else
+        cannot_run "it needs actionlint, or micromamba to install that"
+    fi
 }
 
 run_ansible_lint() {
@@ -84,14 +97,13 @@ run_promtool() (
             | {groups: [{name: "dashboard", rules: .}]}' dashboard.json | promtool check rules --lint none /dev/stdin
 )
 
-# It uses only idle CPU time, so that it does not disturb the tests beside it.
 run_clippy() {
-    chrt --idle 0 cargo clippy --workspace --all-targets --locked -- -D warnings && clippy_ebpf && clippy_sdk
+    cargo clippy --workspace --all-targets --locked -- -D warnings && clippy_ebpf && clippy_sdk
 }
 
 # The eBPF programs are checked for the host's target, because the toolchain that builds them may have no clippy.
 clippy_ebpf() {
-    RUSTC_BOOTSTRAP=1 chrt --idle 0 cargo clippy --manifest-path datapath/ebpf/Cargo.toml --bin fabric --locked \
+    RUSTC_BOOTSTRAP=1 cargo clippy --manifest-path datapath/ebpf/Cargo.toml --bin fabric --locked \
         --target-dir "${CARGO_TARGET_DIR:-target}/ebpf-clippy" -- -D warnings
 }
 

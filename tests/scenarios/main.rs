@@ -53,6 +53,7 @@ const PARALLEL: &[Scenario] = &[
     ("mobility", workloads::mobility),
     ("appliances", workloads::appliances),
     ("hostport", workloads::host_port),
+    ("store", store::main),
     ("history", history::main),
     ("admission", admission::main),
     ("compatibility", compatibility::main),
@@ -73,7 +74,6 @@ const PARALLEL: &[Scenario] = &[
 const LONG_PARALLEL: &[Scenario] = &[
     ("fleet", fleet::main),
     ("upkeep", upkeep::main),
-    ("store", store::main),
     ("hosts", hosts::main),
     ("moved", moved::main),
     ("kills", kills::main),
@@ -91,6 +91,8 @@ const EXCLUSIVE: &[Scenario] = &[
 const LONG: &[Scenario] = &[("endurance", endurance::main), ("redeploy", redeploy::main)];
 
 fn main() -> ExitCode {
-    let parallel = [tiered(&[][..], LONG_PARALLEL), PARALLEL].concat();
-    runner::run(&parallel, &[EXCLUSIVE, tiered(&[], LONG)].concat())
+    match tiered(false, true) {
+        true => runner::run(&[LONG_PARALLEL, PARALLEL].concat(), &[EXCLUSIVE, LONG].concat()),
+        false => runner::run_and_skip(PARALLEL, EXCLUSIVE, &[LONG_PARALLEL, LONG].concat()),
+    }
 }

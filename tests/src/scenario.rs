@@ -1,7 +1,6 @@
 //! Runs a scenario's steps in order on one lab, and reports each as a separate test.
 //!
-//! The steps need root. Without it they are reported as ignored, with a warning, or the program fails if `CI` or
-//! `FABRIC_REQUIRE_PRIVILEGED` is set.
+//! The steps need root. Without it the setup fails; `tests/run.sh` then skips the scenarios instead.
 
 use std::fs;
 use std::path::Path;
@@ -14,6 +13,8 @@ use libtest_mimic::{Arguments, Failed, Trial};
 pub use crate::compat::scenario::*;
 use crate::lab::{Lab, STATE_ROOT, Underlay};
 
+/// If set, a scenario reports its steps as ignored and creates no lab.
+pub(crate) const SKIPPED: &str = "FABRIC_SCENARIO_SKIPPED";
 /// How many lines of each daemon's log a failed step shows.
 const WARNINGS_MAX: usize = 5;
 
@@ -79,9 +80,9 @@ pub fn on<S: Send + Sync + 'static>(
     }
     // The filter must not hide a failed setup.
     (arguments.filter, arguments.skip) = (None, Vec::new());
-    let root = nix::unistd::geteuid().is_root();
-    if arguments.list || !root {
-        return without_root(&arguments, root, steps);
+    if arguments.list || std::env::var_os(SKIPPED).is_some() {
+        let skipped = |step: Step<S>| Trial::test(step.name, || Err("skipped".into())).with_ignored_flag(true);
+        return libtest_mimic::run(&arguments, steps.into_iter().map(skipped).collect()).exit_code();
     }
     eprintln!("scenario {name}");
     let subject = match make() {
@@ -118,23 +119,4 @@ fn recent_warnings() -> String {
         }
     }
     report
-}
-
-fn without_root<S: 'static>(arguments: &Arguments, root: bool, steps: Vec<Step<S>>) -> ExitCode {
-    let required = ["CI", "FABRIC_REQUIRE_PRIVILEGED"]
-        .iter()
-        .any(|name| std::env::var_os(name).is_some());
-    if !root {
-        eprintln!("SKIPPED: {} steps need root: they make network namespaces", steps.len());
-    }
-    let trials = steps
-        .into_iter()
-        .map(|step| Trial::test(step.name, || Ok(())).with_ignored_flag(true))
-        .collect();
-    let conclusion = libtest_mimic::run(arguments, trials);
-    if !root && required {
-        ExitCode::FAILURE
-    } else {
-        conclusion.exit_code()
-    }
 }

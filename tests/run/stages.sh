@@ -1,0 +1,79 @@
+# shellcheck shell=bash
+# The stages of each tier, and how to run those that are no lint.
+# shellcheck disable=SC2154 # tier, logs, filter and kernel_flags are set by run.sh
+
+# Clippy is a lint too, but reports last.
+readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
+readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic demo guide console)
+readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,tempest,ansible}
+    kubernetes/{demo,cluster,ansible})
+# These build without the eBPF toolchain, and their tests need no root.
+readonly -a PURE_CRATES=(membership overlay datapath-common fabric-kube)
+
+# is_among WORD WORD…
+is_among() { [[ " ${*:2} " == *" $1 "* ]]; }
+
+is_lint() { is_among "$1" "${LINTS[@]}" clippy; }
+
+is_in_tier() {
+    case $tier in
+        quick) is_among "${1%/*}" format "${PURE_CRATES[@]}" ;;
+        default) ! is_among "$1" "${LONG_STAGES[@]}" ;;
+    esac
+}
+
+needs_root() { ! is_among "${1%/*}" "${LINTS[@]}" "${PURE_CRATES[@]}" clippy doc kernels; }
+
+needs_daemon() { [[ $1 != kernels ]] && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
+
+# run_suite STAGE [ARGUMENT…]
+run_suite() (
+    IFS=$'\t' read -r _ folder executable < <(awk -F '\t' -v stage="$1" '$1 == stage' "$logs/executables")
+    case $1 in
+        # These mostly wait for the kernel or for timers.
+        datapath/* | membership/lib) export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} ;;
+        membership/mesh) export RUST_TEST_THREADS=${RUST_TEST_THREADS:-8} ;;
+        scenarios)
+            if [[ $tier == long && -z ${FABRIC_PREVIOUS:-} && $# == 1 ]]; then
+                FABRIC_PREVIOUS=$(tests/previous.sh) || return
+                export FABRIC_PREVIOUS
+            fi
+            ;;
+    esac
+    cd "$folder" && "$executable" "${filter[@]}" "${@:2}"
+)
+
+run_doc() { cargo test --workspace --locked --doc; }
+run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
+run_ansible() { tests/ansible/namespaces.sh; }
+run_bgp_traffic() { tests/bgp/run.sh; }
+run_guide() { tests/guide.sh; }
+run_console() { tests/console.sh; }
+run_soak() { PYTHONPATH=tests python3 -B -m soak; }
+run_openapi() { tests/openapi/run.sh; }
+run_libvirt() { tests/libvirt/run.sh; }
+run_runtimes() { tests/runtimes/run.sh; }
+run_nics() { tests/nics/run.sh; }
+run_guests() { tests/ansible/guests.sh; }
+run_bgp_demo() { deploy/lab.sh --id "t$$-bgp" bgp; }
+run_bgp_soak() { PYTHONPATH=tests python3 -B -m soak --bgp --seconds 300; }
+run_openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
+run_openstack_driver() { tests/openstack/run.sh; }
+run_openstack_tempest() { tests/openstack/tempest.sh; }
+run_openstack_ansible() { tests/ansible/neutron.sh; }
+run_kubernetes_demo() { deploy/lab.sh --id "t$$-kube" kubernetes; }
+run_kubernetes_cluster() { tests/kubernetes/run.sh; }
+run_kubernetes_ansible() { tests/ansible/kubernetes.sh; }
+
+run_demo() {
+    local id="t$$-demo" status=0
+    deploy/lab.sh --id "$id" up || return
+    deploy/lab.sh --id "$id" workload red-web-1 -- ping -n -c 1 -W 2 10.0.0.12 || status=$?
+    deploy/lab.sh --id "$id" vm || status=$?
+    deploy/lab.sh --id "$id" down || status=$?
+    if [[ $(ip netns list) == *"$id-"* || -e /run/fabric-lab/$id ]]; then
+        echo "down left something"
+        status=1
+    fi
+    return "$status"
+}
