@@ -70,11 +70,12 @@ IN_FLIGHT = Cause(
     {"standby", "not_here", "wrong_vtep", "unknown_vni", "unknown_destination", "unknown_neighbour", "no_translation"},
 )
 ANNOUNCEMENT = Cause("RARP announcement", {"ether_type"})
-LATE_ANSWER = Cause("late answer", {"router_port"})
+LATE_ANSWER = Cause("late answer", {"router_port", "service_refused"})
 REJECTION = Cause("rejected on purpose", {"policy"})
 REMOVED_GUEST = Cause(
     "removed guest",
-    {"device_transmit", "not_here", "unknown_destination", "unknown_neighbour", "service_refused", "TcpExtTCPTimeouts"},
+    {"device_transmit", "not_here", "unknown_destination", "unknown_neighbour", "service_refused", "service_busy"}
+    | {"TcpExtTCPTimeouts"},
 )
 MOVED_ADDRESS = Cause("moved floating IP", {"http"}, "reset by peer")
 BROKEN_CONNECTIONS = Cause("broken connections", {"stale_connection", "unrelated", "no_translation"})

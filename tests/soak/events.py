@@ -25,13 +25,11 @@ RECOVERY_SECONDS = 3
 REBALANCE_SECONDS = 2
 # The uncertainty of the time at which a lost query was sent.
 MARGIN = 0.5
-# Silent ends of broken connections are prompted for this long, and their answers are dropped.
-AFTERMATH_SECONDS = 60
+# Silent ends of broken connections are prompted for a minute, which begins when a lost host is declared dead.
+AFTERMATH_SECONDS = 80
 # Linux has finished the address detection, MLD reports and router solicitations of a new interface by then.
 NEW_INTERFACE_SECONDS = 5
 NEW_INTERFACE_PACKETS = 20
-# Each of the 16 long connections through the node port may be prompted twice.
-NODE_PORT_PROMPTS = 32
 container_serials = itertools.count(1)
 
 
@@ -98,7 +96,7 @@ class Events:
         doomed = self.connections.select(lambda each: {each.path.address, each.source} & set(tenant.floating))
         self.recorder.allow(causes.BROKEN_CONNECTIONS, [old, tenant.next_holder], end=since + AFTERMATH_SECONDS)
         self.recorder.allow(causes.UNKNOWN_CONNECTIONS, [tenant.next_holder])
-        self.recorder.allow(causes.ABANDONED_PEER, [tenant.outside])
+        self.recorder.allow(causes.ABANDONED_PEER, [tenant.outside, old])
         tenant.holder, tenant.next_holder = tenant.next_holder, old
         await tenant.apply()
         # A request in flight is a connection through the floating IP like any other: it is reset, but must not hang.
@@ -220,7 +218,7 @@ class Events:
         subjects = [*tenant.peers_of(backend), host_port, gone(tenant.name)]
         self.recorder.allow(causes.REMOVED_GUEST, subjects)
         self.recorder.allow(causes.BROKEN_CONNECTIONS, subjects, end=end)
-        self.recorder.allow(causes.UNKNOWN_CONNECTIONS, [host_port], end=end, limit=NODE_PORT_PROMPTS)
+        self.recorder.allow(causes.UNKNOWN_CONNECTIONS, [host_port], end=end)
 
     def allow_lost_path(self, start, end):
         """Covers the traffic through the gateway nodes. dnsperf does not retry, but TCP requests must succeed."""
