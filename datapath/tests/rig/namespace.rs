@@ -138,11 +138,19 @@ impl Namespace {
 
     /// Waits until an interface that was set up can transmit: the kernel handles carrier changes asynchronously and
     /// drops packets until then. A tap whose carrier never changed stays in state UNKNOWN. A veth (`name@peer`) must
-    /// reach UP.
+    /// reach UP. Its IPv6 addresses receive only once a kernel worker has added their local routes.
     pub(crate) fn wait_until_up(&self, interface: &str) {
         eventually(&format!("{interface} is ready"), || {
             let shown = self.must(&format!("ip -o link show dev {interface}"));
             shown.contains("state UP") || shown.contains("state UNKNOWN") && !shown.contains('@')
+        });
+        eventually(&format!("the IPv6 addresses of {interface} are ready"), || {
+            let count = |command: &str| {
+                self.must(&format!("ip -6 -o {command} dev {interface}"))
+                    .lines()
+                    .count()
+            };
+            count("route show table local type local") >= count("address show")
         });
     }
 

@@ -175,6 +175,14 @@ impl Host {
     }
 }
 
+impl Drop for Host {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{} dropped {:?}", self.namespace.name, self.drops());
+        }
+    }
+}
+
 fn settings(number: u32) -> Settings {
     Settings {
         ipv4: mapped(underlay::v4(number)),
