@@ -40,7 +40,7 @@ pub(crate) enum JoinError {
     /// The token's root or the issued certificate is invalid.
     #[error("{0}")]
     Certificate(#[from] PkiError),
-    /// The anchor is at its limit of concurrent joins.
+    /// The anchor is at its limit of concurrent joins, or one of the two hosts was too slow.
     #[error("busy, try again")]
     Busy,
     /// A problem on this host, such as an endpoint that cannot be set up.
@@ -136,7 +136,8 @@ async fn join_via_seed(
         .map_err(|error| classify_connect_error(&error))?;
     let answer = exchange(&connection, token, key, (name, wire)).await;
     let answer = answer.map_err(|error| match connection.close_reason() {
-        Some(reason) if Close::Busy.is_reason(&reason) => JoinError::Busy,
+        // An anchor that gives up during the handshake cannot always say so.
+        Some(reason) if is_overloaded(&reason) || reason == ConnectionError::TimedOut => JoinError::Busy,
         _ => error,
     });
     Close::Done.close(&connection);
@@ -151,10 +152,21 @@ fn classify_connect_error(error: &ConnectionError) -> JoinError {
         ConnectionError::TransportError(failed) if (0x100..0x200).contains(&u64::from(failed.code)) => {
             JoinError::WrongCluster(error.to_string())
         }
-        ConnectionError::ConnectionClosed(closed) if closed.error_code == TransportErrorCode::CONNECTION_REFUSED => {
-            JoinError::Busy
-        }
+        _ if is_overloaded(error) => JoinError::Busy,
         _ => JoinError::Unreachable(error.to_string()),
+    }
+}
+
+/// Whether the anchor refused the connection at a limit, or gave it up at a deadline. The latter looks like a dropped
+/// connection, which has the application's code 0, or `APPLICATION_ERROR` during the handshake.
+fn is_overloaded(error: &ConnectionError) -> bool {
+    use TransportErrorCode as Code;
+    match error {
+        ConnectionError::ConnectionClosed(close) => {
+            [Code::CONNECTION_REFUSED, Code::APPLICATION_ERROR].contains(&close.error_code)
+        }
+        ConnectionError::ApplicationClosed(close) if close.error_code.into_inner() == 0 => true,
+        _ => Close::Busy.is_reason(error) || Close::Slow.is_reason(error),
     }
 }
 

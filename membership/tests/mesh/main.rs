@@ -13,6 +13,7 @@ mod restoring;
 mod rotation;
 mod self_suspicion;
 mod sharing;
+mod slow_join;
 mod throughput;
 mod tombstones;
 mod versions;
