@@ -7,7 +7,7 @@ use overlay::fact::Vtep;
 use overlay::forwarding::{Action, Direction, FdbEntry, Forwarding, Location, Peer, Protocol, Rule};
 use overlay::name::Mac;
 
-use crate::lab::two_hosts;
+use crate::lab::host_and_idle_peer;
 use crate::rig::namespace::Namespace;
 use crate::wanted::{Workload, domain, label, vni};
 
@@ -47,7 +47,7 @@ fn rule(group: u16) -> Rule {
 #[test]
 #[ignore = "prints times"]
 fn one_endpoint_among_many() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let namespaces: Vec<Namespace> = (0..20).map(|_| Namespace::new("web")).collect();
     let named = namespaces.iter().enumerate().map(|(at, namespace)| {
         let number = u8::try_from(at + 1).expect("small");

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use overlay::forwarding::Forwarding;
 use overlay::object::domain::Encapsulation;
 
-use crate::lab::{Host, two_hosts};
+use crate::lab::{Host, host_and_idle_peer, two_hosts};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::rig::tap::Tap;
 use crate::wanted::{Workload, domain};
@@ -97,7 +97,7 @@ fn busy_udp_port_is_reported_and_forwarding_continues() {
 
 #[test]
 fn self_test_passes_and_reports_failures() {
-    let (a, _b) = two_hosts(true, true);
+    let (a, _b) = host_and_idle_peer(true, true);
     let verdict = || {
         Some(a.status().self_test)
             .filter(|test| test.done)
@@ -124,7 +124,7 @@ fn self_test_passes_and_reports_failures() {
 #[test]
 #[ignore = "needs a kernel with Geneve: tests/kernels/run.sh runs it"]
 fn self_test_covers_geneve_device() {
-    let (a, b) = two_hosts(true, true);
+    let (a, b) = host_and_idle_peer(true, true);
     a.program(&Forwarding {
         encapsulation: Encapsulation::Geneve,
         ..domain("green", 300, &[], &a, &[&b])
@@ -148,7 +148,7 @@ fn self_test_covers_geneve_device() {
 /// The test never reads from the tap, so its queue overflows.
 #[test]
 fn kernel_drops_on_interface_are_counted_per_endpoint() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     a.namespace.must("ip link set tap0 txqueuelen 4");

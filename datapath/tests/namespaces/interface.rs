@@ -3,7 +3,7 @@
 use datapath::PortState;
 use overlay::fact::Binding;
 
-use crate::lab::{dropped, two_hosts};
+use crate::lab::{dropped, host_and_idle_peer};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
@@ -18,7 +18,7 @@ fn waiting_reason(state: &PortState) -> &str {
 /// Tunnels cannot carry SCTP GSO packets, so the kernel must segment them before they leave a Fabric veth.
 #[test]
 fn sctp_gso_is_disabled_on_veths() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let wanted = domain("red", 100, &[&Workload::in_namespace("web", 1, &a, &web)], &a, &[&b]);
     let applied = a.program(&wanted);
@@ -44,7 +44,7 @@ fn sctp_gso_is_disabled_on_veths() {
 
 #[test]
 fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let here = &a.namespace;
     here.must("ip link add br0 type bridge");
@@ -122,7 +122,7 @@ fn unusable_interfaces_are_rejected_and_other_ports_programmed() {
 
 #[test]
 fn host_side_veth_has_no_arp_or_addresses() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
     let applied = a.program(&domain("red", 100, &workloads, &a, &[&b]));
@@ -153,7 +153,7 @@ fn host_side_veth_has_no_arp_or_addresses() {
 
 #[test]
 fn waiting_port_attaches_when_interface_appears() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let workloads = [&Workload::on_interface("vm", 1, &a, "tap0")];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
     assert!(waiting_reason(&a.apply(&wanted).ports[&label("vm")]).contains("there is no interface tap0"));
@@ -177,7 +177,7 @@ fn waiting_port_attaches_when_interface_appears() {
 
 #[test]
 fn waiting_port_attaches_when_namespace_appears() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let name = web.name.clone();
     let workloads = [
@@ -210,7 +210,7 @@ fn waiting_port_attaches_when_namespace_appears() {
 
 #[test]
 fn detached_tap_is_left_down_and_free_for_another_domain() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     let vm = [&Workload::on_interface("vm", 1, &a, "tap0")];
     a.program(&domain("red", 100, &vm, &a, &[&b]));
@@ -230,7 +230,7 @@ fn detached_tap_is_left_down_and_free_for_another_domain() {
 
 #[test]
 fn endpoints_can_swap_interfaces() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     a.namespace.must("ip tuntap add dev tap1 mode tap");
     let wanted = |one: &str, two: &str| {
@@ -260,7 +260,7 @@ fn endpoints_can_swap_interfaces() {
 
 #[test]
 fn host_stack_and_workload_are_isolated() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
     let applied = a.program(&domain("red", 100, &workloads, &a, &[&b]));

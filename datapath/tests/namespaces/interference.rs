@@ -5,7 +5,7 @@ use datapath::{Error, PortState};
 use overlay::fact::Binding;
 use overlay::forwarding::{Action, Direction, Port, Protocol, Segment};
 
-use crate::lab::{Host, dropped, two_hosts};
+use crate::lab::{Host, dropped, host_and_idle_peer, two_hosts};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label, rule, vni};
 
@@ -40,7 +40,7 @@ fn detached_stubs_are_reattached() {
 
 #[test]
 fn deleted_map_entry_is_detected_and_repaired() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -65,7 +65,7 @@ fn deleted_map_entry_is_detected_and_repaired() {
 
 #[test]
 fn stubs_stop_using_maps_whose_pins_were_removed() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -97,7 +97,7 @@ fn stubs_stop_using_maps_whose_pins_were_removed() {
 
 #[test]
 fn entries_with_unknown_local_ids_are_removed() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let red = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -117,7 +117,7 @@ fn entries_with_unknown_local_ids_are_removed() {
 
 #[test]
 fn full_map_is_reported_and_the_rest_is_programmed() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -151,7 +151,7 @@ fn full_map_is_reported_and_the_rest_is_programmed() {
 
 #[test]
 fn oversized_rule_set_keeps_the_previous_rules() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db, more) = (Namespace::new("web"), Namespace::new("db"), Namespace::new("more"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -182,7 +182,7 @@ fn oversized_rule_set_keeps_the_previous_rules() {
 
 #[test]
 fn local_id_exhaustion_is_reported_and_recoverable() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -216,7 +216,7 @@ fn local_id_exhaustion_is_reported_and_recoverable() {
 
 #[test]
 fn interface_that_reuses_an_ifindex_is_left_alone() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     a.namespace.must("ip link add vm0 index 4242 type veth peer name vm1");
     let vm = [&Workload::on_interface("vm", 1, &a, "vm0")];
     let wanted = domain("red", 100, &vm, &a, &[&b]);
@@ -245,7 +245,7 @@ fn interface_that_reuses_an_ifindex_is_left_alone() {
 
 #[test]
 fn renamed_moved_or_enslaved_interface_is_set_down() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let elsewhere = Namespace::new("elsewhere");
     let here = &a.namespace;
     here.must("ip link add br0 type bridge");
@@ -301,7 +301,7 @@ fn renamed_moved_or_enslaved_interface_is_set_down() {
 
 #[test]
 fn fabric_veth_is_rejected_as_workload_interface() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let web = Workload::in_namespace("web", 1, &a, &web);
     let applied = a.program(&domain("red", 100, &[&web], &a, &[&b]));
@@ -323,7 +323,7 @@ fn fabric_veth_is_rejected_as_workload_interface() {
 
 #[test]
 fn workload_that_disables_ipv6_keeps_ipv4() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),

@@ -1,5 +1,6 @@
 //! Crash safety: SIGKILL at arbitrary points of an apply.
 
+use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -14,7 +15,12 @@ use crate::wanted::{Workload, domain, rule};
 
 /// The environment variable that passes the namespace names and node IDs to the child process.
 const TASK: &str = "FABRIC_TEST_APPLY";
-const KILLS: u64 = 30;
+/// The line that the child prints when its datapath is open.
+const OPENED: &str = "the datapath is open";
+/// Delays in milliseconds from the start of the process, which then creates and opens maps and loads programs.
+const WHILE_OPENING: [u64; 4] = [20, 100, 300, 700];
+/// Delays in milliseconds from the first apply.
+const WHILE_APPLYING: [u64; 6] = [2, 15, 40, 90, 170, 310];
 
 fn workloads(a: &Host, b: &Host, [web, db, far]: [&Namespace; 3]) -> [Workload; 3] {
     [
@@ -35,6 +41,7 @@ fn child_process(task: &str) -> ! {
     let (mut a, b) = (host(1), host(2));
     let namespaces = [word(), word(), word()].map(Namespace::borrowed);
     a.open();
+    eprintln!("{OPENED}");
     let [web, far, db] = &workloads(&a, &b, namespaces.each_ref());
     let [all, some] = [&[web, far, db][..], &[web, far]].map(|some| domain("red", 100, some, &a, &[&b]));
     let allow = |direction| rule("allow", direction, Protocol::Any, Action::Allow);
@@ -65,6 +72,7 @@ fn start(a: &Host, b: &Host, namespaces: [&Namespace; 3]) -> Child {
         ])
         .env(TASK, task)
         .stdout(Stdio::null())
+        .stderr(Stdio::piped())
         .spawn()
         .expect("spawn")
 }
@@ -82,13 +90,18 @@ fn sigkill_during_apply_leaves_consistent_state() {
     b.program(&domain("red", 100, &of_all.each_ref(), &b, &[&a]));
     assert!(web.pings("10.0.0.3", 56));
     a.kill();
-    for round in 0..KILLS {
+    let opening = WHILE_OPENING.map(|delay| (false, delay));
+    let applying = WHILE_APPLYING.map(|delay| (true, delay));
+    for (round, (is_open, delay)) in opening.into_iter().chain(applying).enumerate() {
         let mut process = start(&a, &b, [&web, &db, &far]);
-        // The delays range from before the datapath opens to after several applies.
-        std::thread::park_timeout(Duration::from_millis(20 + 37 * round));
+        let mut lines = BufReader::new(process.stderr.take().expect("piped")).lines();
+        if is_open {
+            assert!(lines.any(|line| line.expect("text") == OPENED), "the child ended");
+        }
+        std::thread::park_timeout(Duration::from_millis(delay));
         process.kill().expect("kill");
         let status = process.wait().expect("wait");
-        assert_eq!(status.code(), None, "the child exited before it was killed");
+        assert_eq!(status.code(), None, "the child exited: {:?}", Vec::from_iter(lines));
         assert_eq!(a.programs("up0"), ["stub_from_under"], "round {round}");
         assert!(
             web.pings("10.0.0.3", 56),

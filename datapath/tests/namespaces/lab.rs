@@ -334,6 +334,13 @@ impl Drop for Host {
 
 /// Two hosts with running daemons, connected by an underlay with MTU 1500.
 pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
+    let (a, mut b) = host_and_idle_peer(ipv4, ipv6);
+    b.open();
+    (a, b)
+}
+
+/// Like [`two_hosts`], but the second host has no datapath, whose loading takes most of a test's time.
+pub(crate) fn host_and_idle_peer(ipv4: bool, ipv6: bool) -> (Host, Host) {
     let (mut a, mut b) = (Host::new(1, ipv4, ipv6), Host::new(2, ipv4, ipv6));
     let (first, second) = (&a.namespace.name, &b.namespace.name);
     must(&format!(
@@ -349,7 +356,7 @@ pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
         }
         host.namespace.must("ip link set up0 up");
     }
-    for host in [&mut a, &mut b] {
+    for host in [&a, &b] {
         // A link may take a second to start transmitting after it comes up, and longer to get the address that
         // neighbour discovery needs.
         let is_up = || {
@@ -357,8 +364,8 @@ pub(crate) fn two_hosts(ipv4: bool, ipv6: bool) -> (Host, Host) {
             shown.contains("state UP") && !shown.contains("tentative")
         };
         eventually("the underlay is up", is_up);
-        host.open();
     }
+    a.open();
     (a, b)
 }
 

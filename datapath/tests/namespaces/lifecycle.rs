@@ -8,7 +8,7 @@ use datapath_common::connection::State;
 use datapath_common::{Connection, ConnectionKey};
 use overlay::forwarding::Change;
 
-use crate::lab::{Host, two_hosts};
+use crate::lab::{Host, host_and_idle_peer, two_hosts};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
@@ -76,7 +76,7 @@ fn detached_workload_is_unreachable_and_its_veth_deleted() {
 
 #[test]
 fn purge_removes_everything_after_partial_deletion() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     a.namespace.must("ip link add other0 type veth peer name other1");
     let all = [
@@ -203,7 +203,7 @@ fn restart_recovers_from_loss_of_all_kernel_state() {
 
 #[test]
 fn maps_with_wrong_layout_are_replaced() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let all = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -241,7 +241,7 @@ fn maps_with_wrong_layout_are_replaced() {
 
 #[test]
 fn conntrack_gc_removes_expired_and_orphaned_connections() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
     a.program(&domain("red", 100, &workloads, &a, &[&b]));
@@ -280,7 +280,7 @@ fn conntrack_gc_removes_expired_and_orphaned_connections() {
 
 #[test]
 fn half_created_veths_are_removed_after_crash() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let workloads = [&Workload::in_namespace("web", 1, &a, &web)];
     let wanted = domain("red", 100, &workloads, &a, &[&b]);
@@ -324,7 +324,7 @@ fn half_created_veths_are_removed_after_crash() {
 
 #[test]
 fn change_to_domain_without_local_networks_needs_no_full_apply() {
-    let (a, _b) = two_hosts(true, false);
+    let (a, _b) = host_and_idle_peer(true, false);
     let mut forwarding = domain("red", 100, &[], &a, &[]);
     forwarding.networks.clear();
     a.program(&forwarding);
@@ -342,7 +342,7 @@ fn change_to_domain_without_local_networks_needs_no_full_apply() {
 /// This case is common, because every change of a domain includes the next hops of its routes.
 #[test]
 fn replaced_tap_is_attached_by_change_to_other_stations() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     let (vm, hop) = (
         Workload::on_interface("vm", 1, &a, "tap0"),

@@ -9,7 +9,7 @@ use aya::maps::{MapData, MapType};
 use overlay::forwarding::{Action, Direction, Protocol};
 use overlay::object::domain::DefaultPolicy;
 
-use crate::lab::{Host, two_hosts};
+use crate::lab::{Host, host_and_idle_peer};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
 
@@ -41,7 +41,7 @@ fn empty_bytes(map: &MapData) -> u32 {
 
 #[test]
 fn maps_start_small_and_grow_under_traffic() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -81,7 +81,7 @@ fn maps_start_small_and_grow_under_traffic() {
 
 #[test]
 fn no_packet_is_lost_while_a_table_grows() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),

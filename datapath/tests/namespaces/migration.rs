@@ -3,12 +3,12 @@
 use overlay::forwarding::edge::ClosedConnection;
 use overlay::view::edge::PortBlock;
 
-use crate::lab::two_hosts;
+use crate::lab::host_and_idle_peer;
 
 /// A host exports by port alone, so an import may include outdated records of other domains.
 #[test]
 fn import_keeps_the_newest_time_wait_record() {
-    let (host, _) = two_hosts(true, false);
+    let (host, _) = host_and_idle_peer(true, false);
     let sequences = host.with(|datapath| {
         let block = PortBlock {
             address: [203, 0, 113, 10].into(),

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 
 use datapath::PortState;
 
-use crate::lab::{Host, two_hosts};
+use crate::lab::{Host, host_and_idle_peer};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label};
 
@@ -50,7 +50,7 @@ impl Drop for Qemu {
 
 #[test]
 fn tap_is_reattached_after_qemu_restart() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let db = Namespace::new("db");
     let workloads = [
         &Workload::on_interface("vm", 1, &a, "tap0"),

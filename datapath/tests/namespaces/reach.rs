@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use overlay::forwarding::Forwarding;
 use overlay::object::domain::DefaultPolicy;
 
-use crate::lab::{dropped, two_hosts};
+use crate::lab::{dropped, host_and_idle_peer, two_hosts};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain};
 
@@ -144,7 +144,7 @@ fn tcp_crosses_hosts_without_syn_retransmission() {
 
 #[test]
 fn default_deny_drops_and_counts() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),

@@ -7,7 +7,7 @@ use overlay::forwarding::{Action, Direction, Forwarding, Protocol, Route, Router
 use overlay::name::{Mac, NetworkName};
 use overlay::object::domain::DefaultPolicy;
 
-use crate::lab::{Host, dropped, two_hosts};
+use crate::lab::{Host, dropped, host_and_idle_peer, two_hosts};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, label, rule};
 
@@ -108,7 +108,7 @@ fn router_connects_two_networks() {
 
 #[test]
 fn default_routes_follow_the_router() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, own) = (Namespace::new("web"), Namespace::new("own"));
     let near = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -149,7 +149,7 @@ fn default_routes_follow_the_router() {
 
 #[test]
 fn rules_apply_immediately_and_count_audits() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     let workloads = [
         &Workload::in_namespace("web", 1, &a, &web),
@@ -231,7 +231,7 @@ fn removed_endpoints_are_unreachable_immediately() {
 
 #[test]
 fn binding_check_reports_problems_without_side_effects() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let (web, db) = (Namespace::new("web"), Namespace::new("db"));
     a.namespace.must("ip tuntap add dev tap0 mode tap");
     a.namespace.must("ip tuntap add dev tap1 mode tap");

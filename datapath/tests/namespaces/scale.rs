@@ -10,7 +10,7 @@ use overlay::forwarding::{Change, FdbEntry, Forwarding, Location, Port};
 use overlay::name::Mac;
 
 use crate::calls::{Counter, tracepoint};
-use crate::lab::{Host, two_hosts};
+use crate::lab::{Host, host_and_idle_peer};
 use crate::rig::namespace::Namespace;
 use crate::wanted::{Workload, domain, label, vni};
 
@@ -128,7 +128,7 @@ fn resident() -> usize {
 /// Without batching, each map element would take at least one call.
 #[test]
 fn map_operations_are_batched() {
-    let (a, b) = two_hosts(true, false);
+    let (a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let wanted = domain_with_stations(FEWER_STATIONS, &a, &b, &web);
     let calls = tracepoint("syscalls/sys_enter_bpf");
@@ -159,7 +159,7 @@ fn map_operations_are_batched() {
 #[test]
 #[ignore = "prints times"]
 fn many_endpoints_and_many_ports() {
-    let (mut a, b) = two_hosts(true, false);
+    let (mut a, b) = host_and_idle_peer(true, false);
     let web = Namespace::new("web");
     let few = domain("red", 100, &[&Workload::in_namespace("web", 1, &a, &web)], &a, &[&b]);
     a.program(&few);

@@ -1,51 +1,16 @@
 //! Drift detection: outside changes to any map that only the daemon writes are found and repaired.
 
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 
 use aya::maps::MapData;
 use datapath::FunctionHook;
-use nix::libc;
 use overlay::forwarding::{Action, Direction, Forwarding, Protocol};
 
 use crate::functions::{Object, load};
 use crate::lab::two_hosts;
+use crate::rig::maps::{DELETE, LOOKUP, NEXT_KEY, UPDATE, element_command, first_key};
 use crate::rig::namespace::{Namespace, eventually};
 use crate::wanted::{Workload, domain, rule};
-
-/// Commands of bpf(2).
-const LOOKUP: libc::c_long = 1;
-const UPDATE: libc::c_long = 2;
-const DELETE: libc::c_long = 3;
-const NEXT_KEY: libc::c_long = 4;
-
-#[repr(C)]
-struct Element {
-    map: u32,
-    zero: u32,
-    key: u64,
-    value: u64,
-    flags: u64,
-}
-
-/// Runs a bpf(2) command on one map element and returns whether it succeeded.
-fn element_command(map: &MapData, command: libc::c_long, key: &mut [u8], value: &mut [u8]) -> bool {
-    let element = Element {
-        map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
-        zero: 0,
-        key: key.as_mut_ptr() as u64,
-        // A delete takes no value.
-        value: if command == DELETE {
-            0
-        } else {
-            value.as_mut_ptr() as u64
-        },
-        flags: 0,
-    };
-    // SAFETY: the kernel reads a key and reads or writes a value or another key, which are as long as the map's.
-    let done = unsafe { libc::syscall(libc::SYS_bpf, command, &raw const element, size_of::<Element>()) };
-    done == 0
-}
 
 /// Modifies a map's first element, or inserts a zeroed one if the map is empty. Deletes an entry of a program array.
 fn tamper(path: &Path) {
@@ -77,20 +42,6 @@ fn tamper(path: &Path) {
         "{}",
         path.display()
     );
-}
-
-/// Reads the map's first key into `next`. Returns false if the map is empty.
-fn first_key(map: &MapData, next: &mut [u8]) -> bool {
-    let element = Element {
-        map: map.fd().as_fd().as_raw_fd().cast_unsigned(),
-        zero: 0,
-        key: 0,
-        value: next.as_mut_ptr() as u64,
-        flags: 0,
-    };
-    // SAFETY: the key is null, so none is read, and `next` has room for one key.
-    let done = unsafe { libc::syscall(libc::SYS_bpf, NEXT_KEY, &raw const element, size_of::<Element>()) };
-    done == 0
 }
 
 #[test]

@@ -22,6 +22,7 @@ use datapath_common::{
 use crate::devices::Devices;
 use crate::fate::Drops;
 use crate::fixtures::{self, Workload};
+use crate::rig::maps::clear_all;
 use crate::rig::{kernel_is_at_least, require_root};
 
 /// The loaded programs and their maps.
@@ -29,8 +30,8 @@ pub(crate) struct Harness {
     /// Always `Some` until drop.
     ebpf: Option<Ebpf>,
     trace: Option<RefCell<TraceMap>>,
-    /// The maps have non-default sizes, so other tests cannot reuse them.
-    has_custom_sizes: bool,
+    /// The key under which the programs return to the pool, if they do.
+    pooled: Option<Sizes>,
     /// Real interfaces over which the table-driven tests also send their packets.
     pub(crate) devices: Option<Devices>,
 }
@@ -65,7 +66,7 @@ const NO_PEER: Peer = Peer {
 };
 
 /// A pool of loaded programs with empty maps. Loading takes longer than running all packets of a test.
-static IDLE: Mutex<Vec<(Ebpf, TraceMap)>> = Mutex::new(Vec::new());
+static IDLE: Mutex<Vec<(Sizes, Ebpf, TraceMap)>> = Mutex::new(Vec::new());
 
 /// A packet's `__sk_buff` inputs: the mark and the GSO segment size.
 #[derive(Debug, Clone, Copy, Default)]
@@ -84,32 +85,41 @@ pub(crate) fn supports_decap_l3() -> bool {
     kernel_is_at_least((6, 3))
 }
 
-/// Reduced sizes for maps that tests iterate often, since iteration time grows with a map's capacity.
-const SMALL: [(&str, u32); 23] = [
-    ("TRANSLATIONS", 4096),
-    ("NAT_HALF_OPEN", 4096),
-    ("NAT_CROWDED", 4096),
-    ("CHOICES", 4096),
-    ("PORTS", 1024),
-    ("STATIONS", 1024),
-    ("NEIGHBOURS", 4096),
-    ("VTEPS", 1024),
-    ("SEGMENTS", 1024),
-    ("DOMAINS", 1024),
-    ("CONNECTIONS", 4096),
-    ("HALF_OPEN", 4096),
-    ("CROWDED", 4096),
-    ("ESTABLISHED", 4096),
-    ("GROUPS", 4096),
-    ("RULES", 65_536),
-    ("HOPS", 4096),
-    ("FLOODS", 4096),
-    ("FLOWS", 4096),
-    ("FLOW_EVENTS", 4096),
-    ("FRAGMENTS", 4096),
-    ("LIMITS", 4096),
-    ("DROPS", 4096),
+/// Map names with their capacities.
+type Sizes = Vec<(&'static str, u32)>;
+
+/// Maps that evict nothing, so that their capacity does not matter. Iterating over a map takes time in proportion to it.
+const TABLES: [&str; 12] = [
+    "TRANSLATIONS",
+    "PORTS",
+    "STATIONS",
+    "NEIGHBOURS",
+    "VTEPS",
+    "SEGMENTS",
+    "DOMAINS",
+    "CONNECTIONS",
+    "ESTABLISHED",
+    "GROUPS",
+    "HOPS",
+    "FLOODS",
 ];
+/// Further maps that the differential tests iterate often.
+const CACHES: [&str; 10] = [
+    "NAT_HALF_OPEN",
+    "NAT_CROWDED",
+    "CHOICES",
+    "HALF_OPEN",
+    "CROWDED",
+    "FLOWS",
+    "FLOW_EVENTS",
+    "FRAGMENTS",
+    "LIMITS",
+    "DROPS",
+];
+
+fn reduced(maps: &[&'static str]) -> Sizes {
+    maps.iter().map(|map| (*map, 4096)).chain([("RULES", 65_536)]).collect()
+}
 
 /// Loads all programs, overriding the given maps' sizes.
 fn loaded(sizes: &[(&'static str, u32)]) -> (Ebpf, TraceMap) {
@@ -132,28 +142,18 @@ impl Drop for Harness {
     fn drop(&mut self) {
         // Detach the interfaces before the programs return to the pool.
         self.devices = None;
-        if self.has_custom_sizes || thread::panicking() {
+        let Some(sizes) = self.pooled.take().filter(|_| !thread::panicking()) else {
             return;
-        }
-        self.clear();
-        let mut audits =
-            PerCpuHashMap::<&mut MapData, MemberKey, Count>::try_from(self.map("AUDITS")).expect("counters");
-        let keys: Vec<MemberKey> = audits.keys().map(|key| key.expect("the map can be read")).collect();
-        for key in keys {
-            audits.remove(&key).expect("remove the entry");
-        }
-        let mut drops = PerCpuHashMap::<&mut MapData, DropKey, Count>::try_from(self.map("DROPS")).expect("counters");
-        let keys: Vec<DropKey> = drops.keys().map(|key| key.expect("the map can be read")).collect();
-        for key in keys {
-            drops.remove(&key).expect("remove the entry");
-        }
+        };
+        clear_all(self.ebpf_mut(), &["PEERS"]);
         for (slot, _) in SLOT_PROGRAMS {
             let mut programs = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
             // Clearing an empty slot fails, which is harmless.
             let _ = programs.clear_index(&slot);
         }
-        let trace = self.trace.take().map(RefCell::into_inner);
-        IDLE.lock().expect("lock poisoned").extend(self.ebpf.take().zip(trace));
+        let parts = self.ebpf.take().zip(self.trace.take());
+        let parts = parts.map(|(ebpf, trace)| (sizes, ebpf, trace.into_inner()));
+        IDLE.lock().expect("lock poisoned").extend(parts);
     }
 }
 
@@ -192,25 +192,18 @@ impl Harness {
 
     /// Returns a harness with all programs loaded and the fixtures in its maps.
     pub(crate) fn new() -> Self {
-        let idle = IDLE.lock().expect("lock poisoned").pop();
-        let (ebpf, trace) = idle.unwrap_or_else(|| loaded(&[]));
-        let mut harness = Self {
-            ebpf: Some(ebpf),
-            trace: Some(RefCell::new(trace)),
-            has_custom_sizes: false,
-            devices: None,
-        };
+        let mut harness = Self::from_pool(reduced(&TABLES));
         harness.fill();
         harness
     }
 
-    /// Like [`Harness::new`], with the given map sizes.
+    /// Like [`Harness::new`], with new maps of the given or else the product's sizes.
     pub(crate) fn sized(sizes: &[(&'static str, u32)]) -> Self {
         let (ebpf, trace) = loaded(sizes);
         let mut harness = Self {
             ebpf: Some(ebpf),
             trace: Some(RefCell::new(trace)),
-            has_custom_sizes: true,
+            pooled: None,
             devices: None,
         };
         harness.fill();
@@ -230,13 +223,22 @@ impl Harness {
         harness
     }
 
-    /// Returns a harness with all programs in their slots and empty maps, some of reduced size.
+    /// Returns a harness with all programs in their slots, empty maps and small caches.
     pub(crate) fn small() -> Self {
-        let (ebpf, trace) = loaded(&SMALL);
+        Self::from_pool(reduced(&[&TABLES[..], &CACHES].concat()))
+    }
+
+    fn from_pool(sizes: Sizes) -> Self {
+        let idle = IDLE
+            .lock()
+            .expect("lock poisoned")
+            .extract_if(.., |idle| idle.0 == sizes)
+            .next();
+        let (ebpf, trace) = idle.map_or_else(|| loaded(&sizes), |(_, ebpf, trace)| (ebpf, trace));
         let mut harness = Self {
             ebpf: Some(ebpf),
             trace: Some(RefCell::new(trace)),
-            has_custom_sizes: true,
+            pooled: Some(sizes),
             devices: None,
         };
         for (slot, program) in SLOT_PROGRAMS {

@@ -1,7 +1,8 @@
-//! What the packet, wire and namespace tests share: network namespaces, taps, packet sockets and a bpffs mount.
+//! What the packet, wire and namespace tests share: network namespaces, taps, packet sockets, maps and a bpffs mount.
 
 pub(crate) mod bpffs;
 pub(crate) mod capture;
+pub(crate) mod maps;
 pub(crate) mod namespace;
 pub(crate) mod tap;
 

@@ -115,7 +115,9 @@ fn through_tunnels(way: Tunnel) {
     for frame in &tunnels {
         let ours = ["ip", "data"].map(|inner| format!("udp:{kind}:eth:ethertype:{inner}"));
         let ours = ours.iter().any(|chain| frame.protocols.contains(chain));
-        let stack = frame.protocols.contains("arp") || frame.protocols.contains("ethertype:ipv6:icmpv6");
+        // The hosts' own address resolution and MLD reports.
+        let stack = ["arp", "ipv6:icmpv6", "ipv6:ipv6.hopopts:icmpv6"].map(|it| format!("ethertype:{it}"));
+        let stack = stack.iter().any(|chain| frame.protocols.contains(chain));
         assert!(ours || stack, "{frame:?}");
     }
     let outer = if way.v6 { "ipv6" } else { "ip" };

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use aya::maps::{MapData, PerCpuHashMap, ProgramArray};
-use aya::programs::tc::{SchedClassifier, TcAttachType, qdisc_add_clsact};
-use aya::{Ebpf, EbpfLoader};
-use datapath::object::{self, OBJECT};
+use aya::programs::tc::{SchedClassifier, SchedClassifierLink, TcAttachType, qdisc_add_clsact};
 use datapath_common::{
     Count, DropKey, FloodTarget, KERNEL_DECAP_L3, PORT_NAMESPACE, Reason, SLOT_PROGRAMS, Segment, Settings, mapped,
     program_array,
 };
 
 use crate::identity::Identity;
+use crate::programs::Programs;
 use crate::rig::namespace::{Namespace, eventually};
 use crate::underlay::{self, UNDERLAY};
 use crate::workload::{INTERFACE, host_side, link};
@@ -23,7 +22,8 @@ const MARK: u32 = 0xfab;
 pub(crate) struct Host {
     pub(crate) namespace: Namespace,
     pub(crate) settings: Settings,
-    pub(crate) ebpf: Ebpf,
+    pub(crate) ebpf: Programs,
+    links: Vec<SchedClassifierLink>,
     /// Whether its tunnels are Geneve.
     pub(crate) geneve: bool,
     /// Each network's segment and flood targets, as last written by `tables.rs`.
@@ -37,16 +37,12 @@ pub(crate) struct Host {
 impl Host {
     /// Creates a host in a namespace that already has its underlay interface.
     pub(crate) fn new(namespace: Namespace, number: u32, geneve: bool) -> Self {
-        let mut ebpf = EbpfLoader::new().load(OBJECT).expect("the object loads");
-        for (name, program) in ebpf.programs_mut() {
-            let program: &mut SchedClassifier = program.try_into().expect("a classifier");
-            object::load(program).unwrap_or_else(|error| panic!("{name}: {error:?}"));
-        }
         let settings = settings(number);
         let mut host = Self {
             namespace,
             settings,
-            ebpf,
+            ebpf: Programs::take(),
+            links: Vec::new(),
             geneve,
             networks: BTreeMap::new(),
             sets: 0,
@@ -89,13 +85,14 @@ impl Host {
             .expect("exists")
             .try_into()
             .expect("a classifier");
-        self.namespace.enter(|| {
+        let link = self.namespace.enter(|| {
             // Fails harmlessly if the qdisc already exists.
             let _ = qdisc_add_clsact(interface);
             program
                 .attach(interface, side)
-                .unwrap_or_else(|error| panic!("{interface}: {error:?}"));
+                .unwrap_or_else(|error| panic!("{interface}: {error:?}"))
         });
+        self.links.push(program.take_link(link).expect("it is attached"));
     }
 
     /// Creates a workload namespace and attaches it to this host.
@@ -180,6 +177,8 @@ impl Drop for Host {
         if std::thread::panicking() {
             println!("{} dropped {:?}", self.namespace.name, self.drops());
         }
+        // A clsact filter can be removed only from inside its namespace.
+        self.namespace.enter(|| self.links.clear());
     }
 }
 

@@ -17,6 +17,7 @@ mod identity;
 mod linux_vtep;
 mod nested;
 mod open_vswitch;
+mod programs;
 mod relay;
 mod tables;
 mod topology;

@@ -90,12 +90,6 @@ fn assert_all_happened(statistics: &statistics::Statistics) {
 }
 
 #[test]
-fn generator_covers_all_verdicts_and_drop_reasons() {
-    let packets = packets().min(PACKETS);
-    assert_all_happened(&run::run(&seed(), packets, &mut run::ModelOnly));
-}
-
-#[test]
 fn programs_match_the_model() {
     let packets = packets();
     let cores = thread::available_parallelism().map_or(1, NonZero::get);

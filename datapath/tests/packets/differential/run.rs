@@ -58,31 +58,6 @@ pub(crate) trait Programs {
     fn end(&mut self) -> Result<(), String>;
 }
 
-/// A no-op implementation, for running only the model.
-pub(crate) struct ModelOnly;
-
-impl Programs for ModelOnly {
-    fn begin(&mut self, _: &World) {}
-
-    fn change(&mut self, _: &World, _: &Changed) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn age(&mut self, _: Duration) {}
-
-    fn accepts(&self, _: &[u8]) -> bool {
-        true
-    }
-
-    fn packet(&mut self, _: &World, _: &TestPacket, _: &Expected) -> Result<bool, String> {
-        Ok(false)
-    }
-
-    fn end(&mut self) -> Result<(), String> {
-        Ok(())
-    }
-}
-
 /// Feeds packets, configuration changes and time jumps to both the model and the implementation under test.
 pub(crate) struct Simulation<'a> {
     pub(crate) world: World,
