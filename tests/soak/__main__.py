@@ -28,8 +28,9 @@ IDLE_SHARE_CHECKED = 0.2
 
 
 class Soak:
-    def __init__(self, seed, seconds, has_bulk, bgp):
-        self.random, self.seconds, self.has_bulk, self.bgp = Random(seed), seconds, has_bulk, bgp
+    def __init__(self, seed, arguments):
+        bgp, has_bulk = arguments.bgp, arguments.bulk
+        self.random, self.seconds, self.has_bulk, self.bgp = Random(seed), arguments.seconds, has_bulk, bgp
         nat_tenant, events = (BgpTenant, BgpEvents) if bgp else (NatTenant, Events)
         domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
         self.nat_tenants = [nat_tenant(name, index, tunnel, has_bulk) for index, (name, tunnel) in enumerate(domains)]
@@ -40,6 +41,10 @@ class Soak:
         self.connections = LongConnections(self.recorder, self.paths)
         self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
         self.load_seconds = 0
+        self.planned, self.is_partial = self.events.planned(), bool(arguments.event)
+        if unknown := set(arguments.event) - set(self.planned):
+            sys.exit(f"unknown event {min(unknown)}; the events are {', '.join(self.planned)}")
+        self.planned = {name: self.planned[name] for name in arguments.event} or self.planned
 
     async def run(self):
         self.recorder.log(f"started at {time.strftime('%T', time.gmtime())} UTC")
@@ -57,6 +62,10 @@ class Soak:
         self.load_seconds = time.monotonic() - started
         await bulk.verify(self.recorder, holders)
 
+    def omitted_checks(self):
+        omitted = set() if self.has_bulk else {"bulk"}
+        return omitted if "edit_policies" in self.planned else omitted | {"metadata", "reject"}
+
     async def set_up(self):
         await aio.up()
         machine.write_served_files()
@@ -70,12 +79,14 @@ class Soak:
         await asyncio.sleep(NEW_INTERFACE_SECONDS)
 
     async def run_schedule(self, end):
-        planned = list(self.events.planned().items())
-        slot = min(self.seconds, ROUND_SECONDS) * PLANNED_SHARE / (len(planned) + 1)
+        planned = list(self.planned.items())
+        slot = min(self.seconds, ROUND_SECONDS) * PLANNED_SHARE / (len(self.events.planned()) + 1)
         await self.run_event("steady", lambda: asyncio.sleep(0), slot)
         while True:
             for name, event in self.random.sample(planned, len(planned)):
                 await self.run_event(name, event, slot)
+            if self.is_partial and time.monotonic() < end:
+                continue
             await self.run_event("power_off", self.events.power_off, slot)
             if time.monotonic() > end - ROUND_SECONDS / 2:
                 return
@@ -104,7 +115,7 @@ async def works(path):
 
 
 async def main(seed, arguments):
-    soak, errors = Soak(seed, arguments.seconds, arguments.bulk, arguments.bgp), []
+    soak, errors = Soak(seed, arguments), []
     task = asyncio.create_task(soak.run())
     # A signal cancels only this task, so the clean-up always completes.
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
@@ -115,8 +126,9 @@ async def main(seed, arguments):
         errors = describe(error)
     finally:
         await aio.down()
+    (aio.KEPT_LOGS / "symptoms.log").write_text("".join(soak.recorder.timeline()))
     soak.recorder.log(f"done with FABRIC_SEED={seed}")
-    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, soak.has_bulk, errors)
+    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, soak.omitted_checks(), errors)
 
 
 def describe(error):
@@ -145,6 +157,8 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=1800, metavar="N", help=help_text)
     parser.add_argument("--bgp", action="store_true", help="gateways use BGP, and one network uses EVPN")
     parser.add_argument("--no-bulk", dest="bulk", action="store_false", help="omit the 100,000 idle connections")
+    help_text = "repeat only this event until the final power-off; may be given several times"
+    parser.add_argument("--event", action="append", default=[], metavar="NAME", help=help_text)
     arguments = parser.parse_args()
     prepare_process()
     sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments)))

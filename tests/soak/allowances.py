@@ -63,6 +63,7 @@ def gone(tenant):
 
 
 NEW_INTERFACE = Cause("new interface", {"multicast", "dad_probe", "gratuitous", "not_forwarded", "unknown_port"})
+UNKNOWN_SENDER = Cause("unknown sender", {"wrong_vtep"})
 PAUSED_GUEST = Cause("paused guest", {"dns", "dhcp"})
 PAUSED_GUEST_TCP = Cause("paused guest, TCP", RETRANSMISSIONS)
 IN_FLIGHT = Cause(

@@ -27,12 +27,12 @@ GROWTH_ALLOWANCES = {"RSS": 4, "conntrack": 1000, "SNAT": 2048}
 DETAILS_PER_EVENT = 16
 
 
-def report(recorder, rates, seconds, has_bulk, errors):
+def report(recorder, rates, seconds, omitted, errors):
     """Prints what was excused, every check and the summary line, and returns whether all passed."""
     checks, excused, skipped = [("the schedule runs to its end", errors)], [], []
     if len(recorder.phases) > 1:
         for kind, title in TITLES.items():
-            if kind == "bulk" and not has_bulk:
+            if kind in omitted:
                 skipped.append(title)
                 continue
             bad = unexcused(recorder, [failure for failure in recorder.failures if failure.kind == kind], excused)

@@ -124,6 +124,7 @@ class Events:
         await aio.add_namespace(container.name)
         self.recorder.containers.add(container)
         self.allow_new_interface(f"{tenant.name}-container")
+        self.recorder.allow(causes.UNKNOWN_SENDER, [gone(tenant.name)], limit=len(aio.HOSTS) - 1)
         await cni("ADD", tenant, host, container)
         path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses), tenant.load)
         await self.load.burst(path)

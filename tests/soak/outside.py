@@ -49,7 +49,8 @@ async def start_vpn():
     for (name, number, peer), key, peer_key in zip(ends, keys, reversed(keys), strict=True):
         # The control sockets of all namespaces share one directory.
         device = f"soak{os.getpid()}-{number}"
-        await aio.spawn(name, "wireguard-go", "-f", device, stdout=DEVNULL)
+        # It stands in for the kernel's module, which does not wait for the CPU behind the load.
+        await aio.spawn(name, "nice", "-n", -10, "wireguard-go", "-f", device, stdout=DEVNULL)
         await aio.eventually("wireguard-go starts", Path(f"/run/wireguard/{device}.sock").exists)
         public = (await aio.run(None, "wg", "pubkey", stdin=peer_key)).strip()
         settings = f"listen-port 51820 private-key /dev/stdin peer {public} endpoint {peer}:51820"

@@ -90,6 +90,12 @@ class Recorder:
             for (kind, subject), count in (current - before).items()
         ]
 
+    def timeline(self):
+        """Every symptom, excused or not, in the order of time."""
+        for symptom in sorted([*self.failures, *self.drops, *self.retransmissions], key=lambda each: each.start):
+            window = f"{self.elapsed(symptom.start):.1f}-{self.elapsed(symptom.end):.1f} s"
+            yield f"{window} {self.phase_at(symptom.start).event}: {symptom.count} {symptom.description}\n"
+
     async def sample_usage(self):
         usage = self.phases[-1].usage
         for host in self.hosts:
