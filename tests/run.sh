@@ -71,6 +71,8 @@ run_build() {
     local -A flags=()
     for name in "${selected[@]}"; do
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
+        # Cargo builds a crate's binaries for its integration tests.
+        ! needs_daemon "$name" || [[ $FABRIC_BIN != "$target/debug" ]] || flags[--test=process]=1
         [[ $name != kernels ]] || flags+=([--test=packets]=1 [--test=wire]=1 [--test=namespaces]=1)
     done
     ((${#flags[@]} == 0)) || build_tests "${!flags[@]}" >"$logs/executables"
@@ -115,24 +117,28 @@ build_stage() {
 # run_stages [STAGE]: a failure of a build, or of a lint before it, ends the run.
 run_stages() {
     local name built='' is_stopped=
-    local -a command
+    local -a deferred=()
+    [[ -n $1 || $tier == long ]] || plan_background
     for name in "${selected[@]}"; do
+        if [[ -n ${background[$name]:-} ]]; then
+            deferred+=("$name")
+            continue
+        fi
         if [[ -z $built$is_stopped ]] && ! is_lint "$name"; then
             built=yes
-            build_stage build run_build || is_stopped=yes
-            [[ -n $1$is_stopped || $tier != default ]] || start_background
+            if build_stage build run_build; then start_background; else is_stopped=yes; fi
         fi
-        command=("run_${name//[-\/]/_}")
-        [[ -z ${suites[$name]:-} ]] || command=(run_suite "$name")
-        ! is_among "$name" "${background_stages[@]}" || command=(await_background "$name")
         if [[ -n $is_stopped ]]; then
             [[ $name == release ]] || skip "$name" "an earlier stage failed"
         elif [[ $name == release ]]; then
-            build_stage "$name" "${command[@]}" || is_stopped=yes
+            build_stage "$name" run_release || is_stopped=yes
         else
-            stage "$name" "${command[@]}"
+            stage "$name" run_stage "$name"
         fi
         [[ -n $built ]] || ((failed == 0)) || is_stopped=yes
+    done
+    for name in "${deferred[@]}"; do
+        if [[ -n $is_stopped ]]; then skip "$name" "an earlier stage failed"; else stage "$name" await_background "$name"; fi
     done
     ((${#filter[@]} == 0 || passed + failed + skipped > 0)) || usage_error "no test name contains '${filter[*]}'"
 }
@@ -170,9 +176,10 @@ main() {
     done
     if [[ $tier == long ]]; then
         kernel_flags=(--all)
+        : "${FABRIC_BIN:=$target/release}"
         export FABRIC_LONG=1 FABRIC_SEED=${FABRIC_SEED:-$SRANDOM} PROPTEST_CASES=${PROPTEST_CASES:-4096}
     fi
-    export FABRIC_SEED=${FABRIC_SEED:-0} FABRIC_BIN=${FABRIC_BIN:-$target/release}
+    export FABRIC_SEED=${FABRIC_SEED:-0} FABRIC_BIN=${FABRIC_BIN:-$target/debug}
     export PROPTEST_RNG_SEED=$FABRIC_SEED
     [[ $FABRIC_SEED =~ ^[0-9]{1,18}$ ]] || usage_error "FABRIC_SEED must be a number"
     cd "$repo"

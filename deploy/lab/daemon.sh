@@ -52,7 +52,7 @@ answers() {
 }
 
 answers_or_died() {
-    answers "$1" || ! daemon_pid "$1" >/dev/null
+    [[ -S $(state)/$1/api.sock ]] && answers "$1" || ! daemon_pid "$1" >/dev/null
 }
 
 # end_daemon HOST SIGNAL: back when it is gone.

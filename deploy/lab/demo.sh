@@ -83,11 +83,11 @@ silent() {
 
 # MAC address that a workload has for a neighbour it has just talked to.
 learned_mac() {
-    ip -n "$(namespace "$1")" -j neighbour show to "$2" | jq -r '.[0].lladdr // empty'
+    [[ $(ip -n "$lab_id-$1" neighbour show to "$2") =~ lladdr\ ([0-9a-f:]+) ]] && printf '%s\n' "${BASH_REMATCH[1]}"
 }
 
 own_mac() {
-    ip -n "$(namespace "$1")" -j link show eth0 | jq -r '.[0].address'
+    [[ $(ip -n "$lab_id-$1" link show eth0) =~ link/ether\ ([0-9a-f:]+) ]] && printf '%s\n' "${BASH_REMATCH[1]}"
 }
 
 # reaches_own A B ADDRESS: the shared address leads to the workload of A's own domain.
@@ -137,8 +137,7 @@ write_list() {
     local host name domain endpoint
     {
         while read -r host; do
-            jq -nc --arg name "$host" --arg address "$(host_address "$host")" \
-                '{host: {name: $name, addresses: [$address]}}'
+            printf '{"host": {"name": "%s", "addresses": ["%s"]}}\n' "$host" "$(host_address "$host")"
         done < <(hosts)
         while read -r name domain endpoint host; do
             described "$name" "$domain" "$endpoint" "$host"
@@ -148,10 +147,8 @@ write_list() {
 
 # described NAME DOMAIN ENDPOINT HOST: a workload as it stands in the list.
 described() {
-    local network
-    network=$(fabricctl "$4" get endpoint "$3" -d "$2" -o json |
-        jq -r 'if type == "array" then .[0] else . end | .spec.network')
-    jq -nc --arg name "$1" --arg domain "$2" --arg network "$network" --arg host "$4" \
-        --arg mac "$(own_mac "$1")" --arg v4 "$(address "$1" 4)" --arg v6 "$(address "$1" 6)" \
-        '{workload: {name: $name, domain: $domain, network: $network, host: $host, mac: $mac, addresses: ([$v4, $v6] - [""])}}'
+    fabricctl "$4" get endpoint "$3" -d "$2" -o json |
+        jq -c --arg name "$1" --arg domain "$2" --arg host "$4" --arg mac "$(own_mac "$1")" \
+            --arg v4 "$(address "$1" 4)" --arg v6 "$(address "$1" 6)" '(if type == "array" then .[0] else . end).spec.network
+            | {workload: {name: $name, domain: $domain, network: ., host: $host, mac: $mac, addresses: ([$v4, $v6] - [""])}}'
 }

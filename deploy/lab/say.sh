@@ -2,11 +2,11 @@
 # What a script tells people: progress with elapsed seconds on standard error, and failures that say what to do.
 
 # Seconds since the outermost of our scripts began, also in the scripts it calls.
-: "${FABRIC_BEGAN:=$(date +%s)}"
+: "${FABRIC_BEGAN:=$EPOCHSECONDS}"
 export FABRIC_BEGAN
 
 say() {
-    printf '[%3d s] %s\n' "$(($(date +%s) - FABRIC_BEGAN))" "$*" >&2 || true
+    printf '[%3d s] %s\n' "$((EPOCHSECONDS - FABRIC_BEGAN))" "$*" >&2 || true
 }
 
 die() {

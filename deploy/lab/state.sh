@@ -56,9 +56,10 @@ exists() {
 # A process as "pid start-time": a pid alone may have been given to somebody else since.
 process() {
     local stat
-    { stat=$(<"/proc/$1/stat"); } 2>/dev/null || return 1
-    stat=${stat##*) }
-    printf '%s %s\n' "$1" "$(cut -d ' ' -f 20 <<<"$stat")"
+    local -a fields
+    read -r stat 2>/dev/null <"/proc/$1/stat" || return 1
+    read -ra fields <<<"${stat##*) }"
+    printf '%s %s\n' "$1" "${fields[19]}"
 }
 
 # Prints the pid of a host's daemon if it runs.
@@ -77,17 +78,20 @@ workloads() {
 
 # address NAME 4|6: a workload's address, from its own interface.
 address() {
-    ip -n "$(namespace "$1")" -j "-$2" address show scope global 2>/dev/null |
-        jq -r '[.[].addr_info[]?.local] | first // empty'
+    local address
+    read -r _ _ address _ < <(ip -n "$lab_id-$1" -brief "-$2" address show scope global 2>/dev/null) || return 0
+    printf '%s\n' "${address%/*}"
 }
 
 # The folder of a host's binaries: the lab's, until it is started with others.
 binaries() {
-    cat "$(state)/$1/bin" 2>/dev/null || cat "$(state)/bin"
+    local file=$STATE_ROOT/$lab_id/$1/bin
+    [[ -e $file ]] || file=$STATE_ROOT/$lab_id/bin
+    printf '%s\n' "$(<"$file")"
 }
 
 fabricctl() {
     local host=$1
     shift
-    FABRIC_API=unix:$(state)/$host/api.sock "$(binaries "$host")/fabricctl" "$@"
+    FABRIC_API=unix:$STATE_ROOT/$lab_id/$host/api.sock "$(binaries "$host")/fabricctl" "$@"
 }

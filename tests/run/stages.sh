@@ -26,6 +26,10 @@ needs_root() { ! is_among "${1%/*}" "${LINTS[@]}" "${PURE_CRATES[@]}" clippy doc
 
 needs_daemon() { [[ $1 != kernels ]] && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
 
+run_stage() {
+    if [[ -n ${suites[$1]:-} ]]; then run_suite "$1"; else "run_${1//[-\/]/_}"; fi
+}
+
 # run_suite STAGE [ARGUMENT…]
 run_suite() (
     IFS=$'\t' read -r _ folder executable < <(awk -F '\t' -v stage="$1" '$1 == stage' "$logs/executables")

@@ -1,32 +1,27 @@
 //! Joining needs a token that this cluster issued and that is neither used up nor expired.
 
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Output};
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
-use fabric_tests::lab::{Lab, Underlay};
+use fabric_tests::lab::Lab;
 use fabric_tests::netns::{Netns, run};
 use fabric_tests::peer::Peer;
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "admission",
-        2,
-        Underlay::Ipv4,
-        vec![
-            step(
-                "repeated_init_and_join_report_existing_membership",
-                repeat_init_and_join,
-            ),
-            step("join_without_a_token_is_refused", no_token),
-            step("malformed_token_is_refused", garbage),
-            step("expired_token_is_refused", expired),
-            step("used_up_token_is_refused", used),
-            step("token_of_another_cluster_is_refused", other_cluster),
-            step("data_directory_of_another_cluster_is_refused", other_directory),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step(
+            "repeated_init_and_join_report_existing_membership",
+            repeat_init_and_join,
+        ),
+        step("join_without_a_token_is_refused", no_token),
+        step("malformed_token_is_refused", garbage),
+        step("expired_token_is_refused", expired),
+        step("used_up_token_is_refused", used),
+        step("token_of_another_cluster_is_refused", other_cluster),
+        step("data_directory_of_another_cluster_is_refused", other_directory),
+    ]
 }
 
 fn text(output: &Output) -> String {

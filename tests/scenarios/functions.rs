@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::fault::pins;
 use fabric_tests::flow::check_connectivity;
 use fabric_tests::inject::links;
-use fabric_tests::lab::{Lab, Underlay, repository};
+use fabric_tests::lab::{Lab, repository};
 use fabric_tests::netns::run;
 use fabric_tests::numbered::Numbered;
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -23,17 +23,12 @@ const GATE: &str = "red/gate";
 /// How often the two pass-through functions are swapped.
 const SWAPS: usize = 10;
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "functions",
-        2,
-        Underlay::Ipv4,
-        vec![
-            step("function_is_replaced_without_packet_loss", swapped),
-            step("function_survives_a_daemon_restart", survives_restart),
-            step("purge_removes_everything_and_the_next_start_recovers", purged),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("function_is_replaced_without_packet_loss", swapped),
+        step("function_survives_a_daemon_restart", survives_restart),
+        step("purge_removes_everything_and_the_next_start_recovers", purged),
+    ]
 }
 
 /// A minimal function that drops every packet.

@@ -1,30 +1,25 @@
 //! Change management: version preconditions, conflict resolution after a partition, history, rollback and backup.
 
-use std::process::{ExitCode, Output};
+use std::process::Output;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::inject::single_object;
-use fabric_tests::lab::{Lab, Underlay};
+use fabric_tests::lab::Lab;
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "history",
-        3,
-        Underlay::Ipv4,
-        vec![
-            step("write_with_a_stale_version_is_refused", version_preconditions),
-            step("partition_conflict_is_shown_everywhere_and_resolved_once", conflict),
-            step("history_lists_changes_and_rollback_restores_a_domain", rollback),
-            step("attached_endpoint_blocks_a_rollback", blocked_rollback),
-            step("backup_restores_all_objects_into_a_new_cluster", backup),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("write_with_a_stale_version_is_refused", version_preconditions),
+        step("partition_conflict_is_shown_everywhere_and_resolved_once", conflict),
+        step("history_lists_changes_and_rollback_restores_a_domain", rollback),
+        step("attached_endpoint_blocks_a_rollback", blocked_rollback),
+        step("backup_restores_all_objects_into_a_new_cluster", backup),
+    ]
 }
 
 fn domain(description: &str) -> String {

@@ -4,15 +4,14 @@
 //! from the underlay are injected on fab2's uplink.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use fabric_tests::capture::Capture;
 use fabric_tests::deadline::eventually;
 use fabric_tests::frame::{self, Addresses};
 use fabric_tests::inject::{Origin, host, host_side, ipv4, ipv6, must_drop, vni};
-use fabric_tests::lab::{Lab, Underlay, Workload};
-use fabric_tests::scenario::{Step, on_lab, step};
+use fabric_tests::lab::{Lab, Workload};
+use fabric_tests::scenario::{Step, step};
 use fabric_tests::wire::send_frames;
 
 /// An unassigned MAC address.
@@ -24,11 +23,7 @@ const GOOD_PORT: u16 = 40667;
 /// A reserved bit in VXLAN's flags byte (RFC 7348 section 5).
 const RESERVED: u8 = 0x80;
 
-pub(crate) fn main() -> ExitCode {
-    on_lab("hostile", 3, Underlay::Ipv4, steps())
-}
-
-fn steps() -> Vec<Step<Lab>> {
+pub(crate) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("valid_frames_arrive", control),
         step("spoofed_source_mac_is_dropped", |lab| {

@@ -3,29 +3,24 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::capture::Capture;
 use fabric_tests::flow::{End, check_connectivity, connects};
 use fabric_tests::inject::host_side;
-use fabric_tests::lab::{Lab, Underlay, Workload};
+use fabric_tests::lab::{Lab, Workload};
 use fabric_tests::netns::{inside, run};
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "isolation",
-        3,
-        Underlay::Ipv4,
-        vec![
-            step("address_of_another_domain_is_unreachable", only_blue),
-            step("overlapping_address_reaches_the_senders_domain", shared_address),
-            step("frames_do_not_leak_into_another_domain", captures),
-            step("workload_cannot_reach_the_host_stack", host_stack),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("address_of_another_domain_is_unreachable", only_blue),
+        step("overlapping_address_reaches_the_senders_domain", shared_address),
+        step("frames_do_not_leak_into_another_domain", captures),
+        step("workload_cannot_reach_the_host_stack", host_stack),
+    ]
 }
 
 fn only_blue(lab: &Lab) -> Result<()> {

@@ -34,8 +34,9 @@ mod workloads;
 
 use std::process::ExitCode;
 
+use fabric_tests::lab::{Lab, Underlay};
 use fabric_tests::runner::{self, Scenario};
-use fabric_tests::scenario::tiered;
+use fabric_tests::scenario::{Step, on_lab, tiered};
 
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
@@ -52,22 +53,18 @@ const PARALLEL: &[Scenario] = &[
     ("services", workloads::services),
     ("mobility", workloads::mobility),
     ("appliances", workloads::appliances),
-    ("hostport", workloads::host_port),
     ("store", store::main),
-    ("history", history::main),
-    ("admission", admission::main),
-    ("compatibility", compatibility::main),
-    ("functions", functions::main),
-    ("hostile", hostile::main),
-    ("isolation", isolation::main),
-    ("operator", operator::main),
+    ("lifecycle", lifecycle),
+    ("tenants", tenants::main),
+    ("traffic", traffic),
+    ("upgrade", upgrade::main),
     ("paths", paths::main),
+    ("hostport", workloads::host_port),
+    ("operator", operator),
+    ("compatibility", compatibility::main),
     ("preflight", preflight::main),
     ("routed", routed::main),
-    ("tenants", tenants::main),
-    ("traffic", traffic::main),
     ("underlay6", underlay6::main),
-    ("upgrade", upgrade::main),
 ];
 
 /// Further ones that only `--long` runs.
@@ -89,6 +86,22 @@ const EXCLUSIVE: &[Scenario] = &[
 
 /// Slow scenarios that only `--long` runs, one at a time.
 const LONG: &[Scenario] = &[("endurance", endurance::main), ("redeploy", redeploy::main)];
+
+fn traffic() -> ExitCode {
+    on_one_lab("traffic", 3, [traffic::steps(), isolation::steps(), hostile::steps()])
+}
+
+fn operator() -> ExitCode {
+    on_one_lab("operator", 3, [operator::steps(), history::steps()])
+}
+
+fn lifecycle() -> ExitCode {
+    on_one_lab("lifecycle", 2, [admission::steps(), functions::steps()])
+}
+
+fn on_one_lab(name: &'static str, hosts: usize, topics: impl IntoIterator<Item = Vec<Step<Lab>>>) -> ExitCode {
+    on_lab(name, hosts, Underlay::Ipv4, topics.into_iter().flatten().collect())
+}
 
 fn main() -> ExitCode {
     match tiered(false, true) {

@@ -1,34 +1,28 @@
 //! Operator writes: any node accepts them and all nodes apply them, or they are refused and change nothing.
 
 use std::net::Ipv4Addr;
-use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::flow::{End, tcp};
 use fabric_tests::inject::single_object;
-use fabric_tests::lab::{Lab, Underlay};
+use fabric_tests::lab::Lab;
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 
 const HOSTS: [&str; 3] = ["fab1", "fab2", "fab3"];
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "operator",
-        3,
-        Underlay::Ipv4,
-        vec![
-            step("endpoint_written_on_any_host_is_applied_on_all", applied_anywhere),
-            step("allocated_addresses_are_unique_and_reachable", allocated),
-            step("applying_twice_changes_nothing", unchanged),
-            step("invalid_manifest_changes_nothing", invalid),
-            step("delete_with_dependants_is_refused_and_lists_them", dependants),
-            step("exit_codes_and_json_fields_are_stable", contract),
-            step("remote_api_requires_a_valid_user_certificate", https),
-            step("metrics_are_served", metrics),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("endpoint_written_on_any_host_is_applied_on_all", applied_anywhere),
+        step("allocated_addresses_are_unique_and_reachable", allocated),
+        step("applying_twice_changes_nothing", unchanged),
+        step("invalid_manifest_changes_nothing", invalid),
+        step("delete_with_dependants_is_refused_and_lists_them", dependants),
+        step("exit_codes_and_json_fields_are_stable", contract),
+        step("remote_api_requires_a_valid_user_certificate", https),
+        step("metrics_are_served", metrics),
+    ]
 }
 
 fn endpoint(name: &str, spec: &str) -> String {

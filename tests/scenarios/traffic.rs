@@ -1,35 +1,29 @@
 //! Basic forwarding: across hosts, within a host, from the first SYN, at every size, and from a VM behind a tap.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::flow::{End, check_connectivity, retransmitted, tcp, udp};
 use fabric_tests::guest::{Guest, Setup};
 use fabric_tests::inject::single_object;
-use fabric_tests::lab::{Lab, Underlay, parse_mac};
+use fabric_tests::lab::{Lab, parse_mac};
 use fabric_tests::netns::Netns;
-use fabric_tests::scenario::{on_lab, progress, step};
+use fabric_tests::scenario::{Step, progress, step};
 
 /// The MTU of the demo's networks: the underlay's 1500 minus 70 bytes of tunnel overhead.
 const MTU: usize = 1430;
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
-pub(crate) fn main() -> ExitCode {
-    on_lab(
-        "traffic",
-        3,
-        Underlay::Ipv4,
-        vec![
-            step("tcp_and_udp_flow_across_hosts_in_both_domains", across_hosts),
-            step("tcp_and_udp_flow_on_one_host", on_one_host),
-            step("datagrams_of_every_size_arrive", every_size),
-            step("the_first_syn_after_attach_needs_no_retransmission", first_syn),
-            step("a_tap_with_segmentation_offload_exchanges_tcp_with_another_host", tap),
-        ],
-    )
+pub(crate) fn steps() -> Vec<Step<Lab>> {
+    vec![
+        step("tcp_and_udp_flow_across_hosts_in_both_domains", across_hosts),
+        step("tcp_and_udp_flow_on_one_host", on_one_host),
+        step("datagrams_of_every_size_arrive", every_size),
+        step("the_first_syn_after_attach_needs_no_retransmission", first_syn),
+        step("a_tap_with_segmentation_offload_exchanges_tcp_with_another_host", tap),
+    ]
 }
 
 fn across_hosts(lab: &Lab) -> Result<()> {

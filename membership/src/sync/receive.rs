@@ -18,7 +18,7 @@ use crate::replica::{Change, Gap, IntentChange, SIBLINGS_MAX};
 use crate::wire::Item;
 
 /// Maximum number of scopes that remote records may create.
-const SCOPES_MAX: usize = 50_000;
+pub(super) const SCOPES_MAX: usize = if cfg!(test) { 5_000 } else { 50_000 };
 
 /// Limit on pending requests for an origin's full fact set. It does not apply to origins with stored facts.
 const FULL_SET_REQUESTS_MAX: usize = 1_000;

@@ -9,6 +9,7 @@ use crate::record::signed::{Signed, Signer as _};
 use crate::record::{Dot, Intent, Key, VersionVector};
 use crate::replica::writer::{self, SET_BYTES_MAX, Write};
 use crate::sim::fixture::{Host, StubCertifier, domain, stamp, write};
+use crate::sync::receive::SCOPES_MAX;
 use crate::sync::*;
 use crate::wire::{self, BucketListing, Pull, RawBatch};
 
@@ -143,7 +144,7 @@ fn sign_unchecked(
 fn scopes_are_bounded() {
     let mut stage = Harness::new();
     let mut refused = 0;
-    for n in 0..50_050 {
+    for n in 0..SCOPES_MAX + 50 {
         let made = writer::facts(
             &Replica::default(),
             &stage.attacker,
@@ -156,7 +157,7 @@ fn scopes_are_bounded() {
         };
         refused += usize::from(refusal(stage.receive(&Message::Push(RawBatch::Facts(batch.to_raw())))).is_some());
     }
-    assert_eq!((stage.honest.replica().scopes().count(), refused), (50_000, 51));
+    assert_eq!((stage.honest.replica().scopes().count(), refused), (SCOPES_MAX, 51));
 }
 
 #[test]
