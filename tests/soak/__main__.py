@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import json
 import os
 import resource
 import signal
@@ -127,6 +128,8 @@ async def main(seed, arguments):
     finally:
         await aio.down()
     (aio.KEPT_LOGS / "symptoms.log").write_text("".join(soak.recorder.timeline()))
+    usage = [json.dumps(phase.usage) for phase in soak.recorder.phases if phase.usage]
+    (aio.KEPT_LOGS / "usage.log").write_text("\n".join(usage))
     soak.recorder.log(f"done with FABRIC_SEED={seed}")
     return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, soak.omitted_checks(), errors)
 

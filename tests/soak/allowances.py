@@ -72,6 +72,7 @@ IN_FLIGHT = Cause(
 )
 ANNOUNCEMENT = Cause("RARP announcement", {"ether_type"})
 LATE_ANSWER = Cause("late answer", {"router_port", "service_refused"})
+LATE_FRAME = Cause("late frame", {"service_refused"})
 REJECTION = Cause("rejected on purpose", {"policy"})
 REMOVED_GUEST = Cause(
     "removed guest",
@@ -85,5 +86,6 @@ ABANDONED_PEER = Cause("abandoned peer", {"TcpExtTCPTimeouts"})
 STOPPED_DAEMON = Cause("stopped DHCP server", {"dhcp"}, "unanswered")
 LOST_PATH = Cause("lost path", {"dns"})
 LOST_BACKEND = Cause("lost backend", {"dns", "http", "tftp"})
+UNREPORTED = Cause("unreported connection", {"reset"}, "reader: hangs")
 LOST_TCP = Cause("lost segments", RETRANSMISSIONS)
 BOOTING_HOST = Cause("booting host", {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected"})

@@ -30,11 +30,13 @@ class Connection:
     server: str = ""
     source: str = ""
     source_port: str = ""
+    opened: float = 0
 
     async def open(self):
         with lab.inside(self.path.client.name):
             self.sock = socket.socket(socket.AF_INET6 if ":" in self.path.address else socket.AF_INET)
         self.sock.setblocking(False)
+        self.opened = time.monotonic()
         await asyncio.get_running_loop().sock_connect(self.sock, (self.path.address, LONG_PORTS[0]))
         info = self.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCPI_TOTAL_RETRANS.size)
         headers = await self.request("stream" if self.reader else "empty")

@@ -23,6 +23,8 @@ DWELL = 1.5
 RECOVERY_SECONDS = 3
 # A UDP flow leaves a failed backend this much later than new connections do.
 REBALANCE_SECONDS = 2
+# A host reports a connection from outside to the other gateway nodes within this time.
+REPORT_SECONDS = 3
 # The uncertainty of the time at which a lost query was sent.
 MARGIN = 0.5
 # Silent ends of broken connections are prompted for a minute, which begins when a lost host is declared dead.
@@ -129,6 +131,7 @@ class Events:
         path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses), tenant.load)
         await self.load.burst(path)
         await self.recorder.sample()
+        self.recorder.allow(causes.LATE_FRAME, [f"{tenant.name}-container"], limit=2)
         await cni("DEL", tenant, host, container)
         self.recorder.containers.discard(container)
         await container.remove()
@@ -175,6 +178,10 @@ class Events:
             addresses = [target(tenant.name, address) for address in tenant.addresses_of(guest)]
             self.recorder.allow(causes.LOST_BACKEND, addresses, cut - MARGIN, recovered + REBALANCE_SECONDS)
             self.allow_removed(tenant, guest)
+            silent = [each for each in doomed if each.reader and each.path.client is tenant.outside]
+            young = [each for each in silent if each.opened > cut - REPORT_SECONDS]
+            for connection in young:
+                self.recorder.allow(causes.UNREPORTED, [target(tenant.name, connection.path.address)], limit=1)
         self.recorder.hosts.remove(PREFERRED_NODE)
         del self.recorder.previous[PREFERRED_NODE]
 
