@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{TIME_WAIT_LENGTH, TRANSLATION_DEAD, TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation};
 use datapath_common::step::{StepFlow, StepKey};
-use datapath_common::{Capacity, Connection, ConnectionKey, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
+use datapath_common::{CROWD, Capacity, Connection, ConnectionKey, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
@@ -291,10 +291,11 @@ fn remove_older(maps: &Maps, new: &mut HashMap<ConnectionKey, Connection>) -> Re
     Ok(())
 }
 
-/// Writes established connections to the permanent table as far as the quotas allow, and all others to the LRU table.
+/// Writes established connections to the permanent table as far as the quotas allow. As in the datapath, ended ones
+/// go to the overflow table, and all others to that of half-open connections.
 fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connection>) -> Result<(), Error> {
     let (before, mut counters) = (maps.established.read()?, std::collections::BTreeMap::new());
-    let (mut permanent, mut others) = (Vec::new(), Vec::new());
+    let (mut permanent, mut ended, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for (key, entry) in new {
         let quotas = [entry.endpoint, ESTABLISHED_DOMAIN | key.domain, ESTABLISHED_DOMAIN];
         let used @ [endpoint, domain, all] = quotas.map(|quota| {
@@ -308,12 +309,21 @@ fn insert(maps: &Maps, capacity: Capacity, new: HashMap<ConnectionKey, Connectio
         if fits && is_permanent(&entry) {
             counters.extend(quotas.into_iter().zip(used.map(|count| count + 1)));
             permanent.push((key, entry));
+        } else if matches!(State::from_number(entry.state), Some(State::Closed | State::Reset)) {
+            ended.push((
+                key,
+                Connection {
+                    endpoint: CROWD,
+                    ..entry
+                },
+            ));
         } else {
             others.push((key, Connection { endpoint: 0, ..entry }));
         }
     }
     maps.connections
         .put(&permanent)
+        .and_then(|()| maps.crowded.put(&ended))
         .and_then(|()| maps.half_open.put(&others))
         .and_then(|()| maps.established.put(&Vec::from_iter(counters)))
         .map_err(|stopped| stopped.error)

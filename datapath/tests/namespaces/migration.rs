@@ -1,9 +1,12 @@
 //! The state that a host imports for a migrating endpoint.
 
+use datapath_common::connection::State;
+use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::edge::ClosedConnection;
 use overlay::view::edge::PortBlock;
 
 use crate::lab::host_and_idle_peer;
+use crate::wanted::label;
 
 /// A host exports by port alone, so an import may include outdated records of other domains.
 #[test]
@@ -29,4 +32,24 @@ fn import_keeps_the_newest_time_wait_record() {
         })
     });
     assert_eq!(sequences, [1, 1, 3]);
+}
+
+/// A reset connection lasts two hours. Among the half-open ones, it would evict them and count as one.
+#[test]
+fn imported_ended_connections_are_not_half_open() {
+    let (host, _) = host_and_idle_peer(true, false);
+    let exported = host.with(|datapath| {
+        let (domain, prefixes) = (label("red"), ["10.0.0.1/32".parse().expect("a prefix")]);
+        let connections = [State::Opening, State::Closed, State::Reset].map(|state| TrackedConnection {
+            tuple: ([10, 0, 0, 1].into(), [10, 0, 0, 2].into(), 6, state as u32),
+            state: state as u32,
+            idle: 0,
+        });
+        let imported = datapath.import_connections((&domain, &label("web")), &prefixes, &connections);
+        imported.expect("the maps have room");
+        datapath
+            .export_connections(&domain, &prefixes)
+            .expect("the maps are readable")
+    });
+    assert_eq!((exported.len(), host.status().counts.half_open), (3, 1));
 }
