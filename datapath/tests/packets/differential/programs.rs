@@ -29,7 +29,7 @@ use super::counts::Counts;
 use super::flow::TestPacket;
 use super::functions;
 use super::hosts::{GENEVE, HERE, UNDERLAY_MTU, VXLAN, node, tunnel_ends};
-use super::run::{Expected, Programs};
+use super::run::Expected;
 use super::world::{Entrance, World};
 
 /// The programs' return values: `TC_ACT_UNSPEC` and `TC_ACT_SHOT`.
@@ -208,10 +208,9 @@ impl Kernel {
             )),
         }
     }
-}
 
-impl Programs for Kernel {
-    fn begin(&mut self, world: &World) {
+    /// Clears all state and applies `world`.
+    pub(crate) fn begin(&mut self, world: &World) {
         self.set(world);
         for number in 0..3 {
             let nothing = World::empty_domain(number);
@@ -236,7 +235,8 @@ impl Programs for Kernel {
         self.counts.begin(&self.maps);
     }
 
-    fn change(&mut self, world: &World, changed: &Changed) -> Result<(), String> {
+    /// Applies a configuration change and keeps the runtime state.
+    pub(crate) fn change(&mut self, world: &World, changed: &Changed) -> Result<(), String> {
         self.counts.check(&self.maps)?;
         for domain in &changed.domains {
             self.apply(world, *domain);
@@ -248,7 +248,8 @@ impl Programs for Kernel {
         Ok(())
     }
 
-    fn age(&mut self, by: Duration) {
+    /// Ages the runtime state by `by`.
+    pub(crate) fn age(&mut self, by: Duration) {
         let by = by.as_secs() as u32;
         let harness = &mut self.harness;
         for name in ["CONNECTIONS", "HALF_OPEN", "CROWDED"] {
@@ -260,7 +261,8 @@ impl Programs for Kernel {
         modify_values::<FlowKey, Flow>(harness, "FLOWS", |value| value.told = value.told.wrapping_sub(by));
     }
 
-    fn accepts(&self, packet: &[u8]) -> bool {
+    /// Whether the packet can be injected.
+    pub(crate) fn accepts(&self, packet: &[u8]) -> bool {
         let least = match packet.get(12..14) {
             Some([0x08, 0x00]) => 34,
             Some([0x86, 0xdd]) => 54,
@@ -270,7 +272,8 @@ impl Programs for Kernel {
         (least..=3712).contains(&packet.len())
     }
 
-    fn packet(&mut self, world: &World, sent: &TestPacket, expected: &Expected) -> Result<bool, String> {
+    /// Runs a packet and checks it against `expected`. Returns whether it took the fast path.
+    pub(crate) fn packet(&mut self, world: &World, sent: &TestPacket, expected: &Expected) -> Result<bool, String> {
         let mut context = Context::default();
         let program = match sent.entrance {
             Entrance::Port(domain, endpoint) => {
@@ -340,7 +343,8 @@ impl Programs for Kernel {
         }
     }
 
-    fn end(&mut self) -> Result<(), String> {
+    /// Checks the counters.
+    pub(crate) fn end(&mut self) -> Result<(), String> {
         self.counts.check(&self.maps)
     }
 }

@@ -1,4 +1,4 @@
-//! The main loop: runs flows, configuration changes and time jumps through the model and the implementation under test.
+//! The main loop: runs flows, configuration changes and time jumps through the model and the eBPF programs.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +10,7 @@ use super::change::Changed;
 use super::flow::{self, TestPacket};
 use super::functions;
 use super::hosts::{HERE, node};
+use super::programs::Kernel;
 use super::rng::Rng;
 use super::statistics::Statistics;
 use super::world::{Entrance, World};
@@ -42,34 +43,18 @@ pub(crate) struct Outcome {
     pub(crate) fast: bool,
 }
 
-/// An implementation to compare with the model. Errors describe a mismatch.
-pub(crate) trait Programs {
-    /// Clears all state and applies `world`.
-    fn begin(&mut self, world: &World);
-    /// Applies a configuration change and keeps the runtime state.
-    fn change(&mut self, world: &World, changed: &Changed) -> Result<(), String>;
-    /// Ages the runtime state by `by`.
-    fn age(&mut self, by: Duration);
-    /// Whether the packet can be injected.
-    fn accepts(&self, packet: &[u8]) -> bool;
-    /// Runs a packet and checks it against `expected`. Returns whether it took the fast path.
-    fn packet(&mut self, world: &World, sent: &TestPacket, expected: &Expected) -> Result<bool, String>;
-    /// Checks the counters.
-    fn end(&mut self) -> Result<(), String>;
-}
-
-/// Feeds packets, configuration changes and time jumps to both the model and the implementation under test.
+/// Feeds packets, configuration changes and time jumps to both the model and the eBPF programs.
 pub(crate) struct Simulation<'a> {
     pub(crate) world: World,
     model: Model,
-    programs: &'a mut dyn Programs,
+    programs: &'a mut Kernel,
     now: Duration,
     /// A log of changes, time jumps and packets, for failure messages.
     pub(crate) log: Vec<String>,
 }
 
 impl<'a> Simulation<'a> {
-    pub(crate) fn new(world: World, programs: &'a mut dyn Programs) -> Self {
+    pub(crate) fn new(world: World, programs: &'a mut Kernel) -> Self {
         programs.begin(&world);
         Self {
             model: world.model(),
@@ -102,7 +87,7 @@ impl<'a> Simulation<'a> {
         self.now += by;
     }
 
-    /// Runs a packet through the model and the implementation, and compares them.
+    /// Runs a packet through the model and the programs, and compares them.
     pub(crate) fn send(&mut self, sent: &TestPacket) -> Result<Outcome, String> {
         let errors_left = |play: &Self| match sent.entrance {
             Entrance::Port(domain, endpoint) => play.model.icmp_tokens(&play.world.ingress(domain, endpoint), play.now),
@@ -157,7 +142,7 @@ impl<'a> Simulation<'a> {
 
 /// Sends `packets` packets through random network configurations, taking seeds from the shared counter. A mismatch with
 /// the model panics with everything needed to reproduce it.
-pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut dyn Programs) -> Statistics {
+pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut Kernel) -> Statistics {
     let mut statistics = Statistics::default();
     while statistics.packets < packets {
         // Each configuration has its own seed, so that it can be replayed alone.
@@ -172,7 +157,7 @@ pub(crate) fn run(seeds: &AtomicU64, packets: usize, programs: &mut dyn Programs
     statistics
 }
 
-fn world(seed: u64, packets: usize, programs: &mut dyn Programs, statistics: &mut Statistics) {
+fn world(seed: u64, packets: usize, programs: &mut Kernel, statistics: &mut Statistics) {
     let mut rng = Rng::from_seed(seed);
     let world = World::random(&mut rng);
     let mut play = Simulation::new(world, programs);

@@ -11,7 +11,7 @@ use super::flow::TestPacket;
 use super::hosts::{B, C, D, HERE};
 use super::plan::{Endpoint, Net, Plan, addresses};
 use super::programs::Kernel;
-use super::run::{Outcome, Programs, Simulation};
+use super::run::{Outcome, Simulation};
 use super::tunnel::Tunnel;
 use super::world::{Entrance, World};
 
@@ -82,9 +82,8 @@ pub(crate) fn play(scene: impl Fn(&mut Scene<'_>)) {
     let mut kernel = Kernel::new(true);
     for (v4, encapsulation) in VARIANTS {
         let world = World::of((0..3).map(|number| plan(number, encapsulation)).collect());
-        let programs: &mut dyn Programs = &mut kernel;
         let mut at = Scene {
-            play: Simulation::new(world, programs),
+            play: Simulation::new(world, &mut kernel),
             v4,
         };
         scene(&mut at);
