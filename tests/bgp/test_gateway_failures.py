@@ -1,16 +1,20 @@
 """Connections through a gateway with `bgp` survive whatever makes the router or the hosts choose another node."""
 
+import os
+import signal
 import socket
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from subprocess import PIPE
 
 from gateway import NODES, Case, links
-from traffic import PAYLOAD, Connection, exchange, exchange_datagrams, repeating
+from traffic import PAYLOAD, Connection, exchange, exchange_datagrams, readable, repeating
 
 import lab
 from lab import eventually
 
 PER_PATH = 8
+# More flows than an endpoint's first port block has ports.
+BURST = 200
 
 
 class Survival(Case):
@@ -157,6 +161,47 @@ class Failures(Survival):
             eventually(lambda: self.site.status()["nodes"][0]["state"], "stopped")
             check()
             self.assert_spread("balancer", links("fab1"))
+
+
+@lab.long
+class NewPortBlocks(Survival):
+    """A node drops replies to a block that it does not know. Each test exhausts the first block of one family."""
+
+    site_options = dict(name="gw-blocks", mode="nat")
+
+    def open_flows(self, path):
+        return [self.enterContext(path.connect(socket.SOCK_DGRAM)) for _ in range(BURST)]
+
+    def test_node_stops(self):
+        path = self.site.paths("snat")[0]
+        flows = self.open_flows(path)
+        self.addCleanup(lab.lab_sh, "start", "fab1")
+        pid = int((lab.STATE / "fab1" / "pid").read_text().split()[0])
+        self.addCleanup(eventually, lambda: os.path.exists(f"/proc/{pid}"), False)
+        # lab.sh would return only after the router has noticed.
+        os.kill(pid, signal.SIGTERM)
+        for flow in flows:
+            exchange_datagrams(self.site.servers, path, flow)
+
+    def test_host_restarts(self):
+        path = self.site.paths("snat")[1]
+        flows, answered = self.open_flows(path), set()
+        server = next(sock for sock, name in self.site.servers.udp.items() if name == "remote")
+
+        def send_until_forwarded():
+            for number in set(range(BURST)) - answered:
+                flows[number].send(b"%d" % number)
+            with suppress(BlockingIOError):
+                while True:
+                    number, peer = server.recvfrom(100, socket.MSG_DONTWAIT)
+                    server.sendto(number, peer)
+                    readable([flows[int(number)]], f"the reply of {path}").recv(100)
+                    answered.add(int(number))
+
+        lab.lab_sh("stop", "fab3")
+        with repeating(send_until_forwarded):
+            lab.lab_sh("start", "fab3")
+            eventually(lambda: len(answered), BURST)
 
 
 @lab.long

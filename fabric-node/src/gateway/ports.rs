@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use datapath::PortUse;
+use datapath::{GATEWAY_INTERVAL, PortUse};
 use membership::id::{NodeId, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Fact, Key};
 use membership::replica::Replica;
-use membership::service::{FactWrite, Mark};
+use membership::service::{FactWrite, Liveness, Mark};
 use overlay::fact::{Content as _, FactKind};
 use overlay::forwarding::Location;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::{GatewaySpec, Kind};
 use overlay::view::edge::{EdgeView, PortBlock, PortBlocks};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::blocks::Demand;
 use super::user::{Claims, User, place};
@@ -27,6 +27,9 @@ use crate::rpc;
 
 /// Minimum interval between periodic allocation passes, and between failed attempts to get more blocks.
 pub(super) const REST: Duration = Duration::from_secs(2);
+/// The time that routers need to avoid a node whose daemon has stopped. It is shorter than TCP's first retransmission
+/// timeout.
+const ROUTE_WITHDRAWAL: Duration = Duration::from_millis(700);
 /// How long a detached endpoint keeps its blocks.
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -188,10 +191,24 @@ impl<'a> DomainPorts<'a> {
             return Ok(true);
         }
         let marks = self.publish(domain, staged).await?;
-        let confirm = |nodes| rpc::confirm(&self.local.context, &marks, nodes, Instant::now() + REST);
-        let (active, ready) = tokio::join!(confirm(&nodes), confirm(&bgp_nodes));
-        // With BGP, the routers avoid a node whose daemon is down.
-        Ok(active.hosts.len() == nodes.len() && ready.pending.is_empty())
+        let active = rpc::confirm(&self.local.context, &marks, &nodes, Instant::now() + REST);
+        let (active, is_routable) = tokio::join!(active, self.confirm_bgp_nodes(&marks, bgp_nodes));
+        Ok(active.hosts.len() == nodes.len() && is_routable)
+    }
+
+    /// Whether each node has applied the writes, or has been out of reach for so long that the routers avoid it.
+    async fn confirm_bgp_nodes(&self, marks: &[Mark], mut nodes: BTreeSet<NodeId>) -> bool {
+        let (members, started) = (self.local.membership.members(), Instant::now());
+        for member in members.iter().filter(|member| member.liveness == Liveness::Dead) {
+            nodes.remove(&member.id);
+        }
+        loop {
+            let confirmed = rpc::confirm(&self.local.context, marks, &nodes, started + REST).await;
+            if confirmed.unreachable.is_empty() || started.elapsed() >= ROUTE_WITHDRAWAL {
+                return confirmed.pending.is_empty();
+            }
+            sleep(GATEWAY_INTERVAL).await;
+        }
     }
 
     /// The other hosts that the routers may choose for the domain's gateways with BGP.
