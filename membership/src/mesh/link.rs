@@ -23,6 +23,8 @@ use crate::wire::versions::{Hello, NoCommonVersion, Versions};
 
 /// Timeout for the exchange of hellos.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
+/// The time in which a peer closes the losing one of two simultaneous connections.
+const DUPLICATE_DEADLINE: Duration = Duration::from_secs(2);
 /// Timeout for one gossip message. By then the next round has superseded it.
 const GOSSIP_DEADLINE: Duration = Duration::from_millis(250);
 /// Invalid gossip streams tolerated before the connection is closed.
@@ -41,7 +43,16 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, 
         Ok(wire) => wire,
         Err(apart) => return reject_wire_mismatch(shared, peer, &connection, &apart),
     };
-    let entry = match shared.register(peer, dialled, connection.clone(), wire).await {
+    let register = |dialled| shared.register(peer, dialled, connection.clone(), wire);
+    let mut registered = register(dialled).await;
+    // A peer closes its duplicate itself, unless it has lost the other connection, as after a change of its address.
+    if dialled == Dialled::Inbound
+        && matches!(registered, Err(Close::Duplicate))
+        && timeout(DUPLICATE_DEADLINE, connection.closed()).await.is_err()
+    {
+        registered = register(Dialled::InboundAfterLoss).await;
+    }
+    let entry = match registered {
         Ok(entry) => entry,
         Err(close) => return reject_unregistered(shared, peer, &connection, close),
     };

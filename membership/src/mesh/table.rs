@@ -31,6 +31,8 @@ pub(crate) enum Dialled {
     Outbound,
     /// The peer.
     Inbound,
+    /// The peer, which no longer has the registered connection.
+    InboundAfterLoss,
 }
 
 /// A connection's send queues.
@@ -89,7 +91,8 @@ impl Table {
         wire: u16,
     ) -> Option<ConnectionEntry> {
         let by_lower = by_lower(self.own, peer, dialled);
-        if !replaces(self.entries.get(&peer).map(|entry| entry.by_lower), by_lower) {
+        let existing_by_lower = self.entries.get(&peer).map(|entry| entry.by_lower);
+        if dialled != Dialled::InboundAfterLoss && !replaces(existing_by_lower, by_lower) {
             return None;
         }
         self.serial += 1;
@@ -151,7 +154,7 @@ impl Table {
 fn by_lower(own: NodeId, peer: NodeId, dialled: Dialled) -> bool {
     match dialled {
         Dialled::Outbound => own < peer,
-        Dialled::Inbound => peer < own,
+        Dialled::Inbound | Dialled::InboundAfterLoss => peer < own,
     }
 }
 

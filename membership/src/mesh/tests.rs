@@ -1,4 +1,5 @@
-//! Tests that connections are rechecked when the trusted roots or the cluster version change.
+//! Tests that connections are rechecked when the trusted roots or the cluster version change, and that stale ones are
+//! replaced.
 
 use super::*;
 use crate::pki::{Authority, LEAF_LIFETIME};
@@ -96,6 +97,28 @@ async fn root_and_version_changes_reject_outdated_connections() {
     let late = one.0.register(member, Dialled::Inbound, established, 1).await;
     assert_eq!(late.err(), Some(Close::WireVersion));
     for mesh in &meshes {
+        mesh.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_at_a_new_address_replaces_its_preferred_connection() {
+    let [authority, _] = authorities();
+    let mut seeds = [SEEDS[0], SEEDS[1]];
+    seeds.sort_by_key(|seed| key(*seed).id());
+    let [(lower, _events), (former, _former_events), (moved, _moved_events)] =
+        [seeds[0], seeds[1], seeds[1]].map(|seed| started(&authority, &roots(&[&authority]), seed));
+    let only = |mesh: &Mesh| BTreeMap::from([(mesh.0.own, vec![mesh.local_addr().unwrap()])]);
+    let is_connected_to = |mesh: &Mesh| {
+        let connection = lower.0.table().connection(mesh.0.own);
+        connection.is_some_and(|connection| connection.remote_address() == mesh.local_addr().unwrap())
+    };
+
+    lower.set_members(only(&former));
+    until("the lower ID has dialled", || is_connected_to(&former)).await;
+    moved.set_members(only(&lower));
+    until("the new address is in use", || is_connected_to(&moved)).await;
+    for mesh in [lower, former, moved] {
         mesh.close().await;
     }
 }
