@@ -2,8 +2,8 @@
 # Runs some stages in the background, while the others wait for timers and the kernel. They report last.
 # shellcheck disable=SC2154 # logs and selected are set by run.sh
 
-# These use one CPU at most.
-readonly -a SIDE_STAGES=(membership/mesh kernels ansible)
+# These use about one CPU at most.
+readonly -a SIDE_STAGES=(membership/mesh kernels ansible bgp/traffic demo guide console)
 # These have no deadline in real time, so they can take whatever CPU time is left.
 readonly -a IDLE_STAGES=("${LINTS[@]:1}" doc overlay datapath-common fabric-kube clippy)
 

@@ -15,7 +15,7 @@ pub type Scenario = (&'static str, fn() -> ExitCode);
 /// Tells a child process which scenario to run.
 const SELECTED: &str = "FABRIC_SCENARIO";
 /// Concurrent labs, unless `--test-threads` is given.
-const LABS: usize = 3;
+const LABS: usize = 4;
 
 /// Runs the `parallel` scenarios side by side, then the `exclusive` ones one at a time.
 #[must_use]
