@@ -81,6 +81,7 @@ REMOVED_GUEST = Cause(
 )
 MOVED_ADDRESS = Cause("moved floating IP", {"http"}, "reset by peer")
 BROKEN_CONNECTIONS = Cause("broken connections", {"stale_connection", "unrelated", "no_translation"})
+STRAY_RESET = Cause("stray reset", {"unrelated"})
 UNKNOWN_CONNECTIONS = Cause("unknown connections", {"policy"})
 ABANDONED_PEER = Cause("abandoned peer", {"TcpExtTCPTimeouts"})
 STOPPED_DAEMON = Cause("stopped DHCP server", {"dhcp"}, "unanswered")

@@ -227,6 +227,8 @@ class Events:
         self.recorder.allow(causes.REMOVED_GUEST, subjects)
         self.recorder.allow(causes.BROKEN_CONNECTIONS, subjects, end=end)
         self.recorder.allow(causes.UNKNOWN_CONNECTIONS, [host_port], end=end)
+        connections = self.connections.select(lambda connection: connection.server == backend.name)
+        self.recorder.allow(causes.STRAY_RESET, tenant.with_role("web"), end=end, limit=len(connections))
 
     def allow_lost_path(self, start, end):
         """Covers the traffic through the gateway nodes. dnsperf does not retry, but TCP requests must succeed."""

@@ -70,8 +70,7 @@ class Load:
         size = round(BURST_SIZE * path.weight)
         url = f"http://{path.url_host}/page#[1-{size}]"
         parallel = ["-Z", "--parallel-immediate", "--parallel-max", size]
-        # At normal priority, a busy machine would spread the burst over seconds.
-        results = await self.curl("burst", path, *parallel, url, niceness=-10)
+        results = await self.curl("burst", path, *parallel, url)
         self.recorder.log(f"  burst on {path} took {time.monotonic() - started:.1f} s")
         if results != size:
             raise aio.StepError(f"curl reported {results} requests of a burst on {path}")
@@ -91,12 +90,13 @@ class Load:
         async for line in output(path, "curl", "-q", "-s", "--noproxy", "*", "-m", HTTP_TIMEOUT, "-w", r"\n", url):
             self.recorder.record("metadata", path, None if line == expected else f"got '{line}'")
 
-    async def curl(self, kind, path, *arguments, niceness=0):
+    async def curl(self, kind, path, *arguments):
         """Records each transfer, and returns their number."""
         options = ["-q", "-s", "--no-progress-meter", "--noproxy", "*", "-H", "Connection: close", "-m", HTTP_TIMEOUT]
         options += ["-o", "/dev/null", "-w", CURL_RESULT]
         results, expected = 0, path.server.name if path.server else f"{path.tenant}-"
-        async for line in output(path, "nice", "-n", niceness, "curl", *options, *arguments):
+        # curl never makes up for a delay. At normal priority it would miss its rate, and spread a burst over seconds.
+        async for line in output(path, "nice", "-n", -10, "curl", *options, *arguments):
             if line.count("|") != CURL_RESULT.count("|"):
                 self.recorder.log(f"  {path}: {line}")
                 continue

@@ -40,7 +40,7 @@ class Machine:
         config = aio.FILES / f"{self.name}.conf"
         config.write_text(NGINX.format(files=aio.FILES, name=self.name, listen=listen))
         dnsmasq = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
-        # On a busy machine the clients must slow down, not the servers: requests would time out and sockets overflow.
+        # Servers must not wait behind their clients: requests would time out and sockets overflow.
         http = f"nice -n -10 nginx -c {config}"
         dns = f"nice -n -10 {dnsmasq} --host-record=soak.test,192.0.2.99"
         # TFTP has its own process, because it waits for the kernel's link lock.
