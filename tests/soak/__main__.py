@@ -61,6 +61,7 @@ class Soak:
             for generator in generators:
                 generator.cancel()
         self.load_seconds = time.monotonic() - started
+        await self.recorder.sample_dropped_flows()
         await bulk.verify(self.recorder, holders)
 
     def omitted_checks(self):
@@ -88,6 +89,7 @@ class Soak:
                 await self.run_event(name, event, slot)
             if self.is_partial and time.monotonic() < end:
                 continue
+            await self.recorder.sample_dropped_flows()
             await self.run_event("power_off", self.events.power_off, slot)
             if time.monotonic() > end - ROUND_SECONDS / 2:
                 return
@@ -128,6 +130,7 @@ async def main(seed, arguments):
     finally:
         await aio.down()
     (aio.KEPT_LOGS / "symptoms.log").write_text("".join(soak.recorder.timeline()))
+    (aio.KEPT_LOGS / "drops.log").write_text("\n".join(sorted(soak.recorder.dropped_flows)))
     usage = [json.dumps(phase.usage) for phase in soak.recorder.phases if phase.usage]
     (aio.KEPT_LOGS / "usage.log").write_text("\n".join(usage))
     soak.recorder.log(f"done with FABRIC_SEED={seed}")

@@ -7,7 +7,7 @@ RETRANSMISSIONS = {"TcpExtTCPTimeouts", "TcpExtTCPSynRetrans"}
 NO_DOMAIN = "no-domain"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Symptom:
     """A failed exchange, or the growth of a drop or retransmission counter between two samples."""
 
@@ -87,6 +87,7 @@ ABANDONED_PEER = Cause("abandoned peer", {"TcpExtTCPTimeouts"})
 STOPPED_DAEMON = Cause("stopped DHCP server", {"dhcp"}, "unanswered")
 LOST_PATH = Cause("lost path", {"dns"})
 LOST_BACKEND = Cause("lost backend", {"dns", "http", "tftp"})
+CUT_TRANSFER = Cause("cut TFTP transfer", {"router_port"})
 UNREPORTED = Cause("unreported connection", {"reset"}, "reader: hangs")
 LOST_TCP = Cause("lost segments", RETRANSMISSIONS)
 BOOTING_HOST = Cause("booting host", {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected"})

@@ -29,18 +29,19 @@ DETAILS_PER_EVENT = 16
 
 def report(recorder, rates, seconds, omitted, errors):
     """Prints what was excused, every check and the summary line, and returns whether all passed."""
-    checks, excused, skipped = [("the schedule runs to its end", errors)], [], []
+    recorder.judge()
+    checks, skipped = [("the schedule runs to its end", errors)], []
     if len(recorder.phases) > 1:
         for kind, title in TITLES.items():
             if kind in omitted:
                 skipped.append(title)
                 continue
-            bad = unexcused(recorder, [failure for failure in recorder.failures if failure.kind == kind], excused)
+            bad = unexcused(recorder, [failure for failure in recorder.failures if failure.kind == kind])
             good = sum(count for (each, _), count in recorder.successes.items() if each == kind)
             checks.append((f"{title} ({good} good)", bad or ([] if good else ["nothing succeeded"])))
-        checks.append(("TCP has no retransmission timeout", unexcused(recorder, recorder.retransmissions, excused)))
-        checks.append(("no packet is dropped", unexcused(recorder, recorder.drops, excused)))
-        print("excused, by event:", *excused_by_event(excused), sep="\n  ")
+        checks.append(("TCP has no retransmission timeout", unexcused(recorder, recorder.retransmissions)))
+        checks.append(("no packet is dropped", unexcused(recorder, recorder.drops)))
+        print("excused, by event:", *excused_by_event(recorder.excused), sep="\n  ")
     if not errors:
         checks.append(achieved_rates(recorder, rates, seconds))
         samples = [phase.usage for phase in recorder.phases if phase.usage]
@@ -58,18 +59,10 @@ def report(recorder, rates, seconds, omitted, errors):
     return not failed
 
 
-def unexcused(recorder, symptoms, excused):
-    """Formats the symptoms that no allowance covers. Adds the others to `excused`, as (phase, cause, kind, count)."""
-    found = []
-    for symptom in symptoms:
-        left, phase = symptom.count, recorder.phase_at(symptom.start)
-        for allowance in recorder.allowances:
-            if left and (taken := allowance.take(symptom, left)):
-                left -= taken
-                excused.append((phase, allowance.cause, symptom.kind, taken))
-        if left:
-            found.append((phase, symptom.description, left))
-    return by_event(recorder, found)
+def unexcused(recorder, symptoms):
+    """Formats the symptoms that no allowance covers."""
+    found = [(recorder.phase_at(each.start), each.description, recorder.unexcused[each]) for each in symptoms]
+    return by_event(recorder, [(phase, description, count) for phase, description, count in found if count])
 
 
 def excused_by_event(excused):

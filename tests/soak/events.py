@@ -13,7 +13,7 @@ from . import aio, outside
 from . import allowances as causes
 from .allowances import NO_DOMAIN, gone, target
 from .connections import LongConnections
-from .load import DNS_TIMEOUT, HTTP_TIMEOUT, Load
+from .load import DNS_TIMEOUT, HTTP_TIMEOUT, TFTP_RETRIES, TIMEOUTS, Load
 from .machine import Machine
 from .recorder import Recorder
 from .tenant import API_HOST, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path
@@ -178,6 +178,8 @@ class Events:
             addresses = [target(tenant.name, address) for address in tenant.addresses_of(guest)]
             self.recorder.allow(causes.LOST_BACKEND, addresses, cut - MARGIN, recovered + REBALANCE_SECONDS)
             self.allow_removed(tenant, guest)
+            retries = TFTP_RETRIES * len(tenant.internal)
+            self.recorder.allow(causes.CUT_TRANSFER, [tenant.client], end=cut + TIMEOUTS["tftp"], limit=retries)
             silent = [each for each in doomed if each.reader and each.path.client is tenant.outside]
             young = [each for each in silent if each.opened > cut - REPORT_SECONDS]
             for connection in young:

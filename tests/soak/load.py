@@ -19,6 +19,8 @@ RENEWAL_INTERVAL = 3
 HTTP_TIMEOUT = 10
 # Each datagram that a migrating guest misses costs a TFTP transfer about 5 s.
 TIMEOUTS = {"http": HTTP_TIMEOUT, "tftp": 30}
+# curl repeats its last datagram every 6 s until that timeout.
+TFTP_RETRIES = 4
 DNS_TIMEOUT = 5
 CURL_RESULT = r"%{time_total}|%{exitcode}|%{errormsg}|%{size_download}|%header{x-server}\n"
 # Short texts for messages that would otherwise differ in their timings.

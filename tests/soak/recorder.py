@@ -1,6 +1,7 @@
 """Collects results, counters and allowances, with their times."""
 
 import asyncio
+import json
 import time
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,6 +11,8 @@ import lab
 from . import aio
 from .allowances import NO_DOMAIN, RETRANSMISSIONS, Allowance, Symptom, gone, target
 from .tenant import API_HOST
+
+PROBLEMS_LOGGED = 5
 
 
 @dataclass(eq=False)
@@ -30,11 +33,15 @@ class Recorder:
         self.successes = Counter()
         self.failures, self.drops, self.retransmissions = [], [], []
         self.allowances = []
+        # By symptom, the count that no allowance covers; and (phase, cause, kind, count) for the rest.
+        self.unexcused, self.excused = {}, []
+        self.dropped_flows = set()
         # The time and the values of the last sample, by host or machine.
         self.previous = {}
         self.sampling = asyncio.Lock()
 
     def begin(self, event):
+        self.judge()
         now = time.monotonic()
         for allowance in self.allowances:
             allowance.end = allowance.end or now
@@ -59,6 +66,22 @@ class Recorder:
             self.failures.append(Symptom(kind, frozenset(subjects), f"{path}: {error}", started, started))
         else:
             self.successes[kind, path] += 1
+
+    def judge(self):
+        """Applies the allowances to the new symptoms. An event may grant them afterwards, so call it between events."""
+        symptoms = [each for each in [*self.failures, *self.drops, *self.retransmissions] if each not in self.unexcused]
+        since, problems = min((symptom.start for symptom in symptoms), default=0), Counter()
+        allowances = [each for each in self.allowances if each.end is None or each.end >= since]
+        for symptom in symptoms:
+            left = symptom.count
+            for allowance in allowances:
+                if left and (taken := allowance.take(symptom, left)):
+                    left -= taken
+                    self.excused.append((self.phase_at(symptom.start), allowance.cause, symptom.kind, taken))
+            self.unexcused[symptom] = left
+            problems[symptom.description] += left
+        for description, count in (+problems).most_common(PROBLEMS_LOGGED):
+            self.log(f"  not excused: {count} {description}")
 
     def phase_at(self, moment):
         return next(phase for phase in reversed(self.phases) if phase.started <= moment)
@@ -95,6 +118,11 @@ class Recorder:
         for symptom in sorted([*self.failures, *self.drops, *self.retransmissions], key=lambda each: each.start):
             window = f"{self.elapsed(symptom.start):.1f}-{self.elapsed(symptom.end):.1f} s"
             yield f"{window} {self.phase_at(symptom.start).event}: {symptom.count} {symptom.description}\n"
+
+    async def sample_dropped_flows(self):
+        """Keeps the tuples behind the drop counters, which a host loses when it is powered off."""
+        flows = (await aio.query(API_HOST, "flows --dropped --limit 300"))["flows"]
+        self.dropped_flows.update(json.dumps(flow) for flow in flows)
 
     async def sample_usage(self):
         usage = self.phases[-1].usage
