@@ -10,7 +10,7 @@ use serde_json::Value;
 
 pub use crate::compat::lab::*;
 use crate::deadline::{eventually, within};
-use crate::netns::run;
+use crate::netns::{self, run};
 
 /// The timeout for digests to converge. Objects converge in seconds, but collecting a tombstone needs every host's
 /// confirmation, in rounds of ten seconds.
@@ -224,7 +224,13 @@ impl Lab {
     /// Builds a `fabricctl` command for a host.
     #[must_use]
     pub fn fabricctl(&self, host: &str) -> Command {
-        self.program(host, "fabricctl")
+        // Tests poll with it, and `lab.sh exec` takes longer than the command itself.
+        let folder = self.host_folder(host);
+        let own = std::fs::read_to_string(folder.join("bin")).map(|path| PathBuf::from(path.trim_end()));
+        let program = own.or_else(|_| self.binaries()).unwrap_or_default().join("fabricctl");
+        let mut command = netns::command(&self.netns(host), &program.to_string_lossy());
+        command.env("FABRIC_API", format!("unix:{}/api.sock", folder.display()));
+        command
     }
 
     /// Builds a command that runs a program on a host.
