@@ -10,7 +10,7 @@ use fabric_tests::vm::sysctl;
 
 use super::connections::Connections;
 use super::site::Site;
-use super::web::{PORT, query, udp};
+use super::web::{PORT, must_query, query, udp};
 use super::world::{NEXT_HOP, REMOTE, World};
 
 pub(super) fn steps() -> Vec<Step<World>> {
@@ -57,7 +57,7 @@ fn shares(world: &World) -> Result<()> {
 /// the guest's connections, whichever are opened first.
 ///
 /// Each caller needs its own `container`, a host number in 172.17.0.0/24: Linux drops a packet whose conntrack entry was
-/// masqueraded on another interface.
+/// masqueraded on another interface. Fabric does the same, so the guest gets ports that none of its earlier flows had.
 pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>, container: u8) -> Result<()> {
     let host = site.world.lab.netns("fab3");
     let pod = Netns::make(site.world.lab.netns("pod"))?;
@@ -74,6 +74,7 @@ pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>, container: u8) -> Re
         pod.ip(command)?;
     }
     sysctl(&host, "ipv4/ip_forward", "1")?;
+    sysctl(&site.vms[0].netns.name, "ipv4/ip_local_port_range", "10000 29999")?;
     for command in [
         "add table ip pods",
         "add chain ip pods out { type nat hook postrouting priority srcnat ; }",
@@ -88,12 +89,11 @@ pub(super) fn shares_ports_with_the_kernel(site: &Site<'_>, container: u8) -> Re
             .context(netns.name.clone())?;
         for _ in 0..300 {
             let flow = udp(netns, (REMOTE[0], PORT))?;
-            flow.set_read_timeout(Some(fabric_tests::deadline::DEADLINE))?;
-            query(&flow)?;
+            must_query(&flow)?;
             flows.push(flow);
         }
     }
-    flows.iter().try_for_each(|flow| query(flow).map(drop))?;
+    flows.iter().try_for_each(|flow| must_query(flow).map(drop))?;
     connections.exchange()?;
     output(&host, "ip link delete cni0").map(drop)
 }

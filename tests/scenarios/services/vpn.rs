@@ -1,7 +1,7 @@
 //! Mode `host` follows the host's routing rules, also into a VPN. fab3 has a WireGuard tunnel to the upstream router, so
 //! the source that the remote machine sees tells which way a packet took.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -87,10 +87,13 @@ fn follow(world: &World) -> Result<()> {
     let undo = |line: &str| ip(line.replace(" add ", " delete ").trim_end_matches(" tmpl proto esp"));
     ip("route add default dev VPN table 52")?;
     for (lines, way) in CASES {
+        let older = udp(&site.vms[0].netns, (REMOTE[0], PORT))?;
+        eventually("a flow on the uplink", || query(&older))?;
         lines.iter().try_for_each(|line| ip(line))?;
         let mut outcome = expect(&site, *way, uplink);
         if *lines == WG_QUICK {
             let path = site.outbound(&site.vms[0], INSIDE);
+            outcome = outcome.and_then(|()| moves_into_the_vpn(&site, &older));
             outcome = outcome.and_then(|()| path.check_connectivity());
             outcome = outcome.and_then(|()| shares_ports_with_the_kernel(&site, 3));
         }
@@ -108,6 +111,16 @@ fn follow(world: &World) -> Result<()> {
     });
     undo("rule add priority 10 from OWN to TO table 52")?;
     outcome
+}
+
+/// As under Linux's masquerading, a flow loses the packet that finds its translation outdated, and then gets a new one.
+fn moves_into_the_vpn(site: &Site<'_>, flow: &UdpSocket) -> Result<()> {
+    let dropped = || site.tenant.dropped("fab3", site.vms[0].nic, "stale_connection");
+    let before = dropped()?;
+    eventually("the flow moves", || contains(&query(flow)?, &[&INSIDE[0].to_string()]))?;
+    let lost = dropped()? - before;
+    ensure!(lost == 1, "the flow lost {lost} packets");
+    Ok(())
 }
 
 /// Waits until `trace` names the way. New UDP flows must take it from then on.

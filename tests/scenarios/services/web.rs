@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context as _, Result};
+use fabric_tests::deadline::DEADLINE;
 use fabric_tests::netns::{Netns, inside, output};
 use fabric_tests::sandbox::Sandbox;
 use fabric_tests::vm::READ_TIMEOUT;
@@ -81,7 +82,13 @@ pub(super) fn udp(from: &Netns, to: impl Into<SocketAddr>) -> Result<UdpSocket> 
     Ok(socket)
 }
 
-/// Sends one datagram and returns the reply.
+/// Like [`query`], for a datagram that must not be lost: it waits for the reply until the deadline.
+pub(super) fn must_query(socket: &UdpSocket) -> Result<String> {
+    socket.set_read_timeout(Some(DEADLINE))?;
+    query(socket)
+}
+
+/// Sends one datagram and returns the reply. Its timeout is short, so poll with it.
 pub(super) fn query(socket: &UdpSocket) -> Result<String> {
     let mut reply = [0; 128];
     socket.send(b"?")?;

@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use super::super::connections::Connections;
 use super::super::site::{NICS, SERVICE, Site};
-use super::super::web::{PORT, query, udp};
+use super::super::web::{PORT, must_query, udp};
 use super::super::world::{HOSTS, REMOTE, World};
 use super::{ctl, exits, items, json, site};
 
@@ -55,7 +55,7 @@ pub(super) fn list(world: &World) -> Result<()> {
             (&world.remote, site.floating(), "/destination/name", json!("two")),
         ] {
             let socket = udp(from, (to[family], PORT))?;
-            (0..5).try_for_each(|_| query(&socket).map(drop))?;
+            (0..5).try_for_each(|_| must_query(&socket).map(drop))?;
             let flow = flow_of(&site, &socket, "")?;
             ensure!(flow.pointer(field) == Some(&value), "{field}: {flow}");
             ensure!(
@@ -141,7 +141,7 @@ pub(super) fn dry_run(world: &World) -> Result<()> {
         .into_iter()
         .map(|(from, to)| udp(from, (to[0], PORT)))
         .collect::<Result<Vec<_>>>()?;
-    let all_work = || sockets.iter().try_for_each(|it| query(it).map(drop));
+    let all_work = || sockets.iter().try_for_each(|it| must_query(it).map(drop));
     all_work()?;
     let moved = format!(
         "kind: FloatingIP, name: ipv4, spec: {{gateway: out, address: {}, endpoint: one}}",
@@ -179,7 +179,7 @@ pub(super) fn dry_run(world: &World) -> Result<()> {
     [0, 2, 3, 4]
         .into_iter()
         .try_for_each(|it| site.drops("policy", || Ok(sockets[it].send(b"?")?)))?;
-    query(&sockets[1]).map(drop)
+    must_query(&sockets[1]).map(drop)
 }
 
 pub(super) fn log(world: &World) -> Result<()> {
@@ -246,7 +246,7 @@ pub(super) fn log(world: &World) -> Result<()> {
 
 pub(super) fn partial(world: &World) -> Result<()> {
     let site = Site::start(world, "partial", "vxlan", &HOSTS)?;
-    query(&udp(&site.vms[0].netns, (NICS[2].addresses()[0], PORT))?)?;
+    must_query(&udp(&site.vms[0].netns, (NICS[2].addresses()[0], PORT))?)?;
     let _stopped = Stopped::daemon(&world.lab, "fab3")?;
     for line in ["trace @/one @/three", "flows @", &(apply(&site, DENY)? + " --dry-run")] {
         exits(&site, 0, line, &["(three)", "partial: no answer from fab3"])?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::super::connections::during;
 use super::super::site::{NICS, SERVICE, Site};
-use super::super::web::{PORT, query, udp};
+use super::super::web::{PORT, must_query, udp};
 use super::super::world::{HOSTS, NARROW, REMOTE, World};
 use super::{exits, items, json, site};
 
@@ -106,7 +106,7 @@ pub(super) fn agree(world: &World) -> Result<()> {
                 Ok(())
             })?;
             if reason.is_none() {
-                query(&udp(netns, (to, port))?).context(line)?;
+                must_query(&udp(netns, (to, port))?).context(line)?;
             }
         }
     }
