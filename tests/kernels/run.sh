@@ -136,12 +136,12 @@ fabric-verify && ${all:+packets --test-threads 1 --skip an_hour && wire --test-t
 poweroff -f
 INIT
     chmod +x "$tree/init"
-    (cd "$tree" && find . -print0 | cpio --null --quiet -o -H newc) | gzip -1 >"$output"
+    (cd "$tree" && find . -print0 | cpio --null --quiet -o -H newc) >"$output"
     rm -rf "$tree"
 }
 
 prepare() {
-    initramfs "$(kernel "$1")" "$cache/initramfs-$1.gz"
+    initramfs "$(kernel "$1")" "$cache/initramfs-$1.cpio"
 }
 
 # Boots a series that was prepared; each line of its console says whose it is. On a busy machine an emulated timer is late,
@@ -152,9 +152,11 @@ boot() {
     [[ -n $image ]] || fail "no kernel $series"
     say "Linux $series ($(basename "$image")), at most $LIMIT_SECONDS s"
     # One thread for both processors: with two, one may run into what the other is patching into the kernel ("Oops: int3").
-    timeout "$LIMIT_SECONDS" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 2 -m 3072 -nographic -no-reboot -nic none \
-        -kernel "$image" -initrd "$cache/initramfs-$series.gz" \
-        -append "console=ttyS0 quiet panic=-1 net.ifnames=0 no_timer_check" </dev/null | tee "$log" | sed -u "s/^/$series: /" || true
+    # String instructions, retpolines and zeroing each allocation are slow under emulation.
+    timeout "$LIMIT_SECONDS" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu qemu64,+rdrand -smp 2 -m 3072 \
+        -nographic -no-reboot -nic none -kernel "$image" -initrd "$cache/initramfs-$series.cpio" \
+        -append "console=ttyS0 quiet panic=-1 net.ifnames=0 no_timer_check mitigations=off init_on_alloc=0" </dev/null |
+        tee "$log" | sed -u "s/^/$series: /" || true
     grep -q "^$SUCCESS" "$log" || fail "Linux $series: not all held; the console is in $log"
 }
 

@@ -8,6 +8,9 @@ use anyhow::{Result, bail};
 
 /// The default timeout.
 pub const DEADLINE: Duration = Duration::from_secs(30);
+/// Most polls start a process, so a long wait polls less often.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Retries until the closure returns `Ok`. After [`DEADLINE`], fails with its last error.
 pub fn eventually<T>(what: impl fmt::Display, ask: impl FnMut() -> Result<T>) -> Result<T> {
@@ -21,7 +24,7 @@ pub fn within<T>(limit: Duration, what: impl fmt::Display, mut ask: impl FnMut()
         match ask() {
             Ok(answer) => return Ok(answer),
             Err(error) if began.elapsed() >= limit => bail!("{what}: not within {limit:?}: {error:#}"),
-            Err(_) => sleep(Duration::from_millis(100)),
+            Err(_) => sleep((began.elapsed() / 4).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)),
         }
     }
 }
