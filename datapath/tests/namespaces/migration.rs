@@ -1,11 +1,14 @@
 //! The state that a host imports for a migrating endpoint.
 
 use datapath_common::connection::State;
+use datapath_common::nat::TRANSLATION_SNAT;
+use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
-use overlay::forwarding::edge::ClosedConnection;
+use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::view::edge::PortBlock;
 
 use crate::lab::host_and_idle_peer;
+use crate::rig::namespace::eventually;
 use crate::wanted::label;
 
 /// A host exports by port alone, so an import may include outdated records of other domains.
@@ -52,4 +55,44 @@ fn imported_ended_connections_are_not_half_open() {
             .expect("the maps are readable")
     });
     assert_eq!((exported.len(), host.status().counts.half_open), (3, 1));
+}
+
+/// A host programs no gateway or load balancer of a domain until it has the domain's first port.
+#[test]
+fn imported_translations_wait_for_the_first_port_of_their_domain() {
+    let (host, _) = host_and_idle_peer(true, false);
+    let (inner, remote, external) = ([10, 0, 0, 1].into(), [198, 51, 100, 2].into(), [203, 0, 113, 10].into());
+    let ports = 40_000 << 16 | 80;
+    let translations = [6, 17].map(|protocol| TrackedTranslation {
+        original: (inner, remote, protocol, ports),
+        reply: (remote, external, protocol, 80 << 16 | 1024),
+        real_ports: ports,
+        flags: TRANSLATION_SNAT,
+    });
+    let connections = translations.map(|translation| TrackedConnection {
+        tuple: translation.original,
+        state: State::Established as u32,
+        idle: 0,
+    });
+    let (domain, prefixes) = (label("red"), [IpNet::from(inner)]);
+    let mut exported = host.with(move |datapath| {
+        let imported = datapath.import_connections((&domain, &label("web")), &prefixes, &connections);
+        imported
+            .and_then(|()| datapath.import_translations(&domain, &translations))
+            .expect("the maps have room");
+        // A sweep spares all translations from the current second.
+        eventually("the entries are older than that", || {
+            let connections = datapath.export_connections(&domain, &prefixes);
+            connections.expect("the maps are readable")[0].idle >= 2
+        });
+        datapath
+            .nat_tables()
+            .and_then(|tables| tables.sweep(true))
+            .expect("the maps are readable");
+        datapath
+            .export_translations(&domain, &prefixes)
+            .expect("the maps are readable")
+    });
+    exported.sort_by_key(|translation| translation.original);
+    assert_eq!(exported, translations);
 }

@@ -27,6 +27,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
             leftovers,
         ),
         step("translations_follow_the_last_endpoint_of_a_host", last_endpoint),
+        step("snat_survives_a_detach_in_a_domain_without_a_balancer", detached),
         step("reusing_a_half_closed_port_chooses_a_backend_again", half_closed),
         step("an_unacknowledged_last_fin_is_reset", last_fin),
     ]
@@ -182,6 +183,21 @@ fn leftovers(world: &World) -> Result<()> {
         .and_then(|_| answered_by("/one "));
     world.lab.sh(&["start", "fab3"])?;
     outcome
+}
+
+fn detached(world: &World) -> Result<()> {
+    let [site, other] = &Site::pair(world, "detached", &["fab3"])?;
+    let [mut kept, mut ended] = <[Connections; 2]>::default();
+    for (site, connections) in [(site, &mut kept), (other, &mut ended)] {
+        site.tenant.apply(&[site.gateway("mode: nat")])?;
+        connections.over(&site.outbound(&site.vms[0], site.snat()), 2)?;
+    }
+    site.vms[0].endpoint("fab3", "detach")?;
+    // The reset shows that the host has garbage-collected its NAT entries since the detach.
+    other.ctl("fab3", "delete gateway out")?;
+    ended.are_reset()?;
+    site.vms[0].relocate("fab3", "fab2")?;
+    kept.exchange().map(drop)
 }
 
 fn last_endpoint(world: &World) -> Result<()> {

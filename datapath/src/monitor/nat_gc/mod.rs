@@ -82,6 +82,14 @@ impl SharedEdges {
             emptied.remove(&domain);
         } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.local.edge.is_empty()) {
             let mut local = last.local.clone();
+            // A host also drops a domain's gateways with its last port. The endpoint's next host may yet import the
+            // translations, except those of mode `host`, whose ports other domains need.
+            if lowered.local.ids.endpoints.is_empty() {
+                local.edge.members.clear();
+                if !last.local.masquerades() {
+                    local.segments.clear();
+                }
+            }
             (local.edge.gateways, local.edge.balancers) = Default::default();
             *last = local.lower().into();
             emptied.insert(domain, Instant::now());

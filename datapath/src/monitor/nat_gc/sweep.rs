@@ -97,14 +97,22 @@ impl<'a> Sweep<'a> {
             self.targets(entry.domain),
             (zone_of(&key, &entry), workload_of(&key, &entry)),
         );
+        let arriving = entry.vni == IMPORTED_VNI && elapsed(entry.created, self.started) < ARRIVAL_TIME;
         if let Some([older, newer]) = targets.as_deref()
             && (older.remote.contains(&workload) || newer.remote.contains(&workload))
         {
             // The endpoint is moving or has moved. Its former host needs the translation until the gateway node learns
             // of the move. After that, the entry would misdirect new connections with the same ports.
-            let arriving = entry.vni == IMPORTED_VNI && elapsed(entry.created, self.started) < ARRIVAL_TIME;
             let left = !arriving && older.remote.contains(&workload) && newer.remote.contains(&workload);
             return if left { remove(map, key, entry) } else { Ok(()) };
+        }
+        // Until the endpoint has its port, this host may know neither its network nor its gateway and load balancers.
+        if arriving
+            && targets
+                .as_deref()
+                .is_some_and(|[_, newer]| !newer.workloads.contains_key(&workload))
+        {
+            return Ok(());
         }
         let is_dead = entry.flags & TRANSLATION_DEAD != 0;
         let mut ended =
