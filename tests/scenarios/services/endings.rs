@@ -185,19 +185,29 @@ fn leftovers(world: &World) -> Result<()> {
     outcome
 }
 
+/// The source host keeps an endpoint of the domain on an unrouted network the first time, and none the second time.
 fn detached(world: &World) -> Result<()> {
-    let [site, other] = &Site::pair(world, "detached", &["fab3"])?;
-    let [mut kept, mut ended] = <[Connections; 2]>::default();
-    for (site, connections) in [(site, &mut kept), (other, &mut ended)] {
-        site.tenant.apply(&[site.gateway("mode: nat")])?;
-        connections.over(&site.outbound(&site.vms[0], site.snat()), 2)?;
-    }
-    site.vms[0].endpoint("fab3", "detach")?;
-    // The reset shows that the host has garbage-collected its NAT entries since the detach.
-    other.ctl("fab3", "delete gateway out")?;
-    ended.are_reset()?;
-    site.vms[0].relocate("fab3", "fab2")?;
-    kept.exchange().map(drop)
+    let site = Site::start(world, "detached", "vxlan", &["fab3", "fab3"])?;
+    let other = Site::start(world, "detached", "geneve", &["fab3"])?;
+    let router = object("Router", "core", "networks: [lan]");
+    site.tenant.apply(&[router, site.gateway("mode: nat")])?;
+    let (guest, mut kept) = (&site.vms[0], Connections::default());
+    kept.over(&site.outbound(guest, site.snat()), 2)?;
+    let detach_and_move = || {
+        let mut ended = Connections::default();
+        other.tenant.apply(&[other.gateway("mode: nat")])?;
+        ended.over(&other.outbound(&other.vms[0], other.snat()), 2)?;
+        guest.endpoint("fab3", "detach")?;
+        // The reset shows that the host has garbage-collected its NAT entries since the detach.
+        other.ctl("fab3", "delete gateway out")?;
+        ended.are_reset()?;
+        guest.relocate("fab3", "fab2")?;
+        kept.exchange()
+    };
+    detach_and_move().context("beside another endpoint")?;
+    site.vms[1].endpoint("fab3", "detach")?;
+    guest.relocate("fab2", "fab3")?;
+    detach_and_move().context("as the host's last endpoint").map(drop)
 }
 
 fn last_endpoint(world: &World) -> Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! A translation is *outdated* if its backend or external address is gone.
 
+mod departed;
 pub(crate) mod inbound;
 mod schedule;
 mod sweep;
@@ -20,6 +21,7 @@ use datapath_common::nat::{
 use datapath_common::{Address, Connection, ConnectionKey};
 use tokio::time::Instant;
 
+use self::departed::Departed;
 use self::schedule::Schedule;
 use self::sweep::Sweep;
 use self::targets::Targets;
@@ -53,6 +55,7 @@ struct Programmed {
     /// When a domain lost its last gateway or load balancer. Its endpoints stay in `edges` for [`NAT_LINGER`], so that
     /// their idle connections can still be reset.
     emptied: BTreeMap<u32, Instant>,
+    departed: Departed,
 }
 
 /// Handles of the translation maps.
@@ -76,20 +79,20 @@ pub struct NatTables {
 
 impl SharedEdges {
     pub(crate) fn set(&self, lowered: &Arc<LoweredEdge>) {
-        let (Programmed { edges, emptied }, domain) = (&mut *lock(&self.0), lowered.local.ids.domain);
+        let Programmed {
+            edges,
+            emptied,
+            departed,
+        } = &mut *lock(&self.0);
+        let domain = lowered.local.ids.domain;
+        if let Some(last) = edges.get(&domain) {
+            departed.update(&last.local, &lowered.local);
+        }
         if !lowered.local.edge.is_empty() {
             edges.insert(domain, lowered.clone());
             emptied.remove(&domain);
         } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.local.edge.is_empty()) {
             let mut local = last.local.clone();
-            // A host also drops a domain's gateways with its last port. The endpoint's next host may yet import the
-            // translations, except those of mode `host`, whose ports other domains need.
-            if lowered.local.ids.endpoints.is_empty() {
-                local.edge.members.clear();
-                if !last.local.masquerades() {
-                    local.segments.clear();
-                }
-            }
             (local.edge.gateways, local.edge.balancers) = Default::default();
             *last = local.lower().into();
             emptied.insert(domain, Instant::now());
@@ -97,7 +100,12 @@ impl SharedEdges {
     }
 
     fn current(&self) -> Edges {
-        let Programmed { edges, emptied } = &mut *lock(&self.0);
+        let Programmed {
+            edges,
+            emptied,
+            departed,
+        } = &mut *lock(&self.0);
+        departed.expire();
         for (domain, _) in emptied.extract_if(.., |_, since| since.elapsed() > NAT_LINGER) {
             edges.remove(&domain);
         }

@@ -13,6 +13,7 @@ use datapath_common::nat::{
     TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT, Translation,
 };
 
+use super::departed::Departed;
 use super::schedule::Leftovers;
 use super::targets::Targets;
 use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, lock, workload_of, zone_of};
@@ -40,6 +41,7 @@ pub(super) struct Sweep<'a> {
     tables: &'a NatTables,
     /// The previous and the current gateway and load balancer configuration; `None` while some domain is not applied.
     edges: Option<[Edges; 2]>,
+    departed: Departed,
     /// Whether it also removes expired translations and measures the use of ports.
     full: bool,
     targets: BTreeMap<u32, Rc<[Targets; 2]>>,
@@ -54,6 +56,7 @@ impl<'a> Sweep<'a> {
         Self {
             tables,
             edges,
+            departed: lock(&tables.edges.0).departed.clone(),
             full,
             targets: BTreeMap::new(),
             ports: None,
@@ -115,8 +118,10 @@ impl<'a> Sweep<'a> {
             return Ok(());
         }
         let is_dead = entry.flags & TRANSLATION_DEAD != 0;
-        let mut ended =
-            targets.filter(|targets| forward && (is_dead || !targets.iter().any(|it| it.support(&key, &entry))));
+        let is_valid = |targets: &[Targets; 2]| {
+            targets.iter().any(|it| it.support(&key, &entry)) || self.departed.holds(&entry, &workload)
+        };
+        let mut ended = targets.filter(|targets| forward && (is_dead || !is_valid(targets)));
         // Keep translations created during this scan: they may use a backend or address that the snapshot lacks.
         if !is_dead && elapsed(entry.created, self.started) == 0 {
             self.leftovers.outdated |= ended.take().is_some();

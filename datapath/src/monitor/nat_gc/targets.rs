@@ -53,7 +53,7 @@ impl Targets {
             },
             pools: pools.clone(),
             masquerades: local.masquerades(),
-            idle: local.segments.is_empty(),
+            idle: local.segments.is_empty() && !local.edge.is_empty(),
             remote: remote_addresses(local),
             ..Self::default()
         };
