@@ -5,40 +5,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use crate::config::args::Settings;
-use crate::config::output::Output;
 use crate::config::{AdvertisedAddress, Config, SavedFlags};
-use crate::ctl::Problem;
-
-pub(crate) mod backup {
-    #[deprecated = "renamed to `Header`"]
-    pub type Head = crate::backup::Header;
-    #[deprecated = "renamed to `SavedVersion`"]
-    pub type Saved = crate::backup::SavedVersion;
-}
 
 pub(crate) mod config {
     #[deprecated = "renamed to `AdvertisedAddress`"]
     pub type Reached = crate::config::AdvertisedAddress;
     #[deprecated = "renamed to `SavedFlags`"]
     pub type Kept = crate::config::SavedFlags;
-}
-
-pub(crate) mod ctl_args_usage {
-    #[deprecated = "renamed to `exit_with_usage`"]
-    pub fn end(error: &clap::Error) -> ! {
-        crate::ctl::args::usage::exit_with_usage(error)
-    }
-}
-
-pub(crate) mod ctl {
-    use std::path::Path;
-
-    use crate::ctl::Problem;
-
-    #[deprecated = "renamed to `node_id_at_socket`"]
-    pub async fn node_behind(socket: &Path) -> Result<String, Problem> {
-        crate::ctl::command::run::node_id_at_socket(socket).await
-    }
 }
 
 impl AdvertisedAddress {
@@ -64,12 +37,5 @@ impl SavedFlags {
     #[deprecated = "renamed to `remove`"]
     pub fn forget(data: &Path) -> io::Result<()> {
         Self::remove(data)
-    }
-}
-
-impl Problem {
-    #[deprecated = "renamed to `formatted`"]
-    pub fn told(&self, output: Output) -> String {
-        self.formatted(output)
     }
 }

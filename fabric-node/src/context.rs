@@ -10,7 +10,7 @@ use overlay::name::DomainName;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 
-use crate::api::types::edge::Report;
+use crate::api::reports::Report;
 use crate::api::types::error::ApiError;
 use crate::packages::Packages;
 use crate::reconcile::Handle;

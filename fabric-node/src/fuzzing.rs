@@ -140,6 +140,16 @@ mod tests {
         [vec![config, kept.to_vec()], quarantine::fuzz_seeds()].concat()
     }
 
+    fn backup_file() -> Vec<u8> {
+        let lines = r#"{"fabric_backup":1,"cluster":"0","cluster_name":"fabric","node_name":"h1","taken":"","software":"0.1.0"}
+{"domain":"red","kind":"Domain","name":"red","versions":[{"millis":5,"logical":3,"author":"a","body":{"version":900,"bytes":[1]}}]}
+{"domain":"red","kind":"Network","name":"lan","versions":[{"millis":9,"logical":3,"author":"a","spec":{"subnets":["10.0.0.0/24"],"vni":4711}},{"millis":6,"logical":3,"author":"a"}]}
+"#;
+        let file = format!("{lines}{{\"objects\":2,\"sha256\":\"{:x}\"}}\n", Sha256::digest(lines));
+        backup::read(file.as_bytes()).expect("the seed is valid");
+        file.into_bytes()
+    }
+
     #[test]
     fn targets_survive_corpus_and_mutations() {
         for (name, target) in TARGETS {
@@ -149,7 +159,7 @@ mod tests {
                 "fabric-node-moment" => ["15m", "2026-01-31T14:00:00Z", "none", "\"v0\"", "*"]
                     .map(|text| text.as_bytes().to_vec())
                     .to_vec(),
-                "fabric-node-backup" => vec![backup::an_example()],
+                "fabric-node-backup" => vec![backup_file()],
                 "fabric-node-config" => files(),
                 "fabric-node-etcd" => vec![br#"{"addresses": ["192.0.2.1:6100", "[2001:db8::1]:6100"]}"#.to_vec()],
                 "fabric-node-dhcp" => services::tests::dhcp_requests(),

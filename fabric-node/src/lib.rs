@@ -1,10 +1,9 @@
-//! The daemon `fabric-node` and its command-line client `fabricctl`. This crate wires the others together and is the
+//! The daemon `fabric-node` and the programs that are installed with it. This crate wires the others together and is the
 //! only one that depends on all of them.
 //!
 //! Start at [`api`], then [`daemon`]. `deploy/guide/architecture.md` has the folder map.
 
 pub mod api;
-pub mod backup;
 mod blocking;
 mod changes;
 mod cluster;
@@ -20,7 +19,6 @@ mod encryption;
 mod endpoint;
 mod etcd;
 mod etcd_store;
-pub mod exit;
 mod function;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -41,4 +39,6 @@ mod wallclock;
 mod write_lock;
 
 // Kept for compatibility with earlier releases.
+pub use fabric_client::{backup, exit};
+
 pub use self::config::args as node_args;

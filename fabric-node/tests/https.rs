@@ -211,6 +211,23 @@ fn client(person: &KeyAndCertificate, cluster: &Cluster) -> ClientConfig {
 }
 
 #[tokio::test]
+async fn a_command_passes_over_nodes_that_hang_or_belong_to_another_cluster() {
+    let cluster = Cluster::new(1);
+    let node = Node::start(&cluster).await;
+    let foreign = Node::start(&Cluster::new(2)).await;
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
+    let addresses = [hung.local_addr().expect("an address"), foreign.address, node.address];
+    let api = addresses.map(|address| format!("https://{address}")).join(",");
+    let identity = node.identity("alice.pem", &cluster.user(now()), &cluster);
+    let command = format!("fabricctl --api {api} --identity {}", identity.display());
+
+    let listed = run(&format!("{command} get endpoints")).await;
+    assert_eq!((listed.code, listed.out), (0, node.local("get endpoints").await.out));
+    let attach = run(&format!("{command} endpoint attach red/web-1 --interface tap0")).await;
+    assert!(attach.code == 2 && attach.err.contains("only that host"), "{attach:?}");
+}
+
+#[tokio::test]
 async fn created_user_can_run_commands_over_tls() {
     let cluster = Cluster::new(1);
     let node = Node::start(&cluster).await;

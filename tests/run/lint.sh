@@ -15,14 +15,15 @@ run_shellcheck() {
     find deploy tests -name target -prune -o -name '*.sh' -exec shellcheck -x .ci/run {} +
 }
 
-# The one line of dependencies: fabric-node → datapath → overlay → membership.
+# Dependencies go one way, and no client depends on the datapath.
 dependency_order() {
     local found
     found=$(cargo metadata --no-deps --locked --format-version 1 | jq -r '
         {"membership": [], "overlay": ["membership"], "datapath-common": [],
          "datapath": ["datapath-common", "overlay", "membership"],
-         "fabric-node": ["datapath", "overlay", "membership"], "fabric-tests": ["membership"],
-         "fabric-kube": ["overlay", "membership"]} as $may
+         "fabric-client": ["overlay", "membership"], "fabricctl": ["fabric-client", "overlay", "membership"],
+         "fabric-node": ["fabricctl", "fabric-client", "datapath", "overlay", "membership"], "fabric-tests": ["membership"],
+         "fabric-kube": ["fabric-client", "overlay", "membership"]} as $may
         | .packages[] | .name as $name
         | .dependencies[] | select(.path) | .name | select(. as $on | ($may[$name] // []) | index($on) | not)
         | "\($name) must not depend on \(.)"') || return 1
@@ -31,7 +32,7 @@ dependency_order() {
 
 unsafe_only_in_datapath() {
     local manifest found=0
-    for manifest in membership overlay fabric-node deploy/kubernetes tests; do
+    for manifest in membership overlay fabric-node{,/client,/ctl} deploy/kubernetes tests; do
         if ! grep -A1 '^\[lints\]' "$manifest/Cargo.toml" | grep -q '^workspace = true'; then
             echo "$manifest/Cargo.toml does not take the workspace's lints, which forbid unsafe"
             found=1
@@ -98,7 +99,7 @@ run_promtool() (
 )
 
 run_clippy() {
-    cargo clippy --workspace --all-targets --locked -- -D warnings && clippy_ebpf && clippy_sdk
+    cargo clippy --workspace --all-targets --features fabricctl/standalone --locked -- -D warnings && clippy_ebpf && clippy_sdk
 }
 
 # The eBPF programs are checked for the host's target, because the toolchain that builds them may have no clippy.

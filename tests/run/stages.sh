@@ -8,7 +8,7 @@ readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic demo guide console
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,tempest,ansible}
     kubernetes/{demo,cluster,ansible})
 # These build without the eBPF toolchain, and their tests need no root.
-readonly -a PURE_CRATES=(membership overlay datapath-common fabric-kube)
+readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
 # is_among WORD WORD…
 is_among() { [[ " ${*:2} " == *" $1 "* ]]; }

@@ -8,7 +8,6 @@ mod check;
 mod error;
 mod instance;
 mod instructions;
-mod layout;
 mod slot_contents;
 mod slots;
 mod source;
@@ -18,13 +17,12 @@ mod verifier;
 
 use std::path::Path;
 
-use datapath_common::{Domain, FUNCTION_OPEN, FUNCTION_PACKET, Function, slot};
-use membership::id::Label;
-use overlay::name::DomainName;
-
 pub use check::{InvalidFunction, check_portable};
+use datapath_common::{Domain, FUNCTION_OPEN, FUNCTION_PACKET, Function, slot};
 pub use error::FunctionError;
-pub use layout::check_layout;
+use membership::id::Label;
+pub use overlay::function::check_layout;
+use overlay::name::DomainName;
 
 use self::slot_contents::SlotContents;
 use self::slots::Chains;

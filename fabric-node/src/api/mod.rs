@@ -5,9 +5,11 @@
 
 pub mod backend;
 pub(crate) mod disconnect;
+pub(crate) mod reports;
 pub mod routes;
 pub(crate) mod server;
-pub mod types;
+
+pub use fabric_client::types;
 
 // Kept for compatibility with earlier releases.
 pub use self::routes::openapi;

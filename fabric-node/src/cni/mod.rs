@@ -9,6 +9,7 @@ use std::io::Write as _;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
+use fabric_client::{Error, Kind};
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
@@ -17,8 +18,6 @@ use self::protocol::{
     Config, FAILED, Failure, INCOMPATIBLE_VERSION, INVALID_CONFIGURATION, INVALID_ENVIRONMENT, LATEST, Success,
     UNAVAILABLE, UNDECODABLE, UNKNOWN_CONTAINER, VERSIONS,
 };
-use crate::api::types::Object;
-use crate::ctl::Problem;
 
 /// Runs the command in `CNI_COMMAND` with the configuration on standard input.
 pub async fn main() -> ExitCode {
@@ -112,14 +111,9 @@ impl Plugin {
     }
 
     async fn check(&self, attachment: &Attachment, netns: &str) -> Result<(), Failure> {
-        let (domain, node) = (&self.config.domain, self.network.node().await?.id);
+        let (domain, node) = (&self.config.domain, self.network.client.node().await?.id);
         let name = self.network.endpoint_name(attachment, &node);
-        let endpoint = found::<Object>(
-            self.network
-                .client
-                .get(&format!("/v1/domains/{domain}/endpoints/{name}?programmed=false"))
-                .await,
-        )?;
+        let endpoint = found(self.network.client.object(Kind::Endpoint, domain.as_str(), &name).await)?;
         let status = endpoint
             .ok_or_else(|| Failure::new(UNKNOWN_CONTAINER, format!("there is no endpoint {domain}/{name}")))?
             .status;
@@ -138,12 +132,12 @@ impl Plugin {
     }
 
     /// Deletes this node's endpoints of this CNI network that the runtime does not list.
-    async fn collect_garbage(&self) -> Result<(), Problem> {
-        let (config, node) = (&self.config, self.network.node().await?.id);
-        let endpoints = found::<Vec<Object>>(
+    async fn collect_garbage(&self) -> Result<(), Error> {
+        let (config, node) = (&self.config, self.network.client.node().await?.id);
+        let endpoints = found(
             self.network
                 .client
-                .get(&format!("/v1/domains/{}/endpoints", config.domain))
+                .objects(Kind::Endpoint, Some(config.domain.as_str()))
                 .await,
         )?;
         let mut result = Ok(());
@@ -162,13 +156,11 @@ impl Plugin {
 
     async fn status(&self) -> Result<(), String> {
         let Config { domain, network, .. } = &self.config;
-        let path = format!("/v1/domains/{domain}/networks/{network}?programmed=false");
-        let object: Object = self
+        let object = self
             .network
             .client
-            .get(&path)
-            .await
-            .map_err(|it| network::message(&it))?;
+            .object(Kind::Network, domain.as_str(), network.as_str());
+        let object = object.await.map_err(|error| network::message(&error))?;
         match object.status.full_subnets.first() {
             Some(subnet) => Err(format!("no address of {subnet} is free")),
             None => Ok(()),

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use fabric_client::types::Attached;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::network::{Attachment, ContainerNetwork, Requested, client, decode, message};
-use crate::api::types::Attached;
 
 const USAGE: &str = "this is a netavark plugin; use it with `podman network create --driver fabric -o domain=DOMAIN -o network=NETWORK NAME`";
 

@@ -3,18 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fabric_client::types::{Action, Apply, Attach, Attached, Release};
+use fabric_client::{Api, Client, Error, Kind};
 use membership::id::Label;
 use overlay::object::services::DnsName;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-
-use crate::api::types::error::Code;
-use crate::api::types::{Action, Applied, Attached, NodeIdentity};
-use crate::ctl::Problem;
-use crate::ctl::args::Api;
-use crate::ctl::client::Client;
 
 /// The cluster version that introduced aliases, and how many an endpoint may have.
 const ALIASES_SINCE: u16 = 7;
@@ -55,8 +51,8 @@ impl ContainerNetwork {
         attachment: &Attachment,
         netns: &str,
         requested: Requested,
-    ) -> Result<Attached, Problem> {
-        let node = self.node().await?;
+    ) -> Result<Attached, Error> {
+        let node = self.client.node().await?;
         let name = self.endpoint_name(attachment, &node.id);
         let container =
             json!({"node": node.id, "id": attachment.id, "interface": attachment.ifname, "network": self.name});
@@ -71,12 +67,17 @@ impl ContainerNetwork {
             spec["aliases"] = json!(BTreeSet::<DnsName>::from_iter(names.take(ALIASES_MAX)));
         }
         let endpoint = json!({"kind": "Endpoint", "domain": self.domain, "name": name, "spec": spec});
-        let applied: Applied = self.client.post("/v1/apply", &json!({"objects": [endpoint]})).await?;
-        let path = format!("/v1/endpoints/{}/{name}/attach", self.domain);
-        let attached = self
-            .client
-            .post(&path, &json!({"netns": netns, "ifname": attachment.ifname}))
-            .await;
+        let apply = Apply {
+            objects: vec![endpoint],
+            ..Apply::default()
+        };
+        let applied = self.client.apply(&apply).await?;
+        let attach = Attach {
+            netns: Some(netns.into()),
+            ifname: Some(attachment.ifname.clone()),
+            ..Attach::default()
+        };
+        let attached = self.client.attach(self.domain.as_str(), &name, &attach).await;
         if attached.is_err() && applied.objects.iter().all(|object| object.action == Action::Created) {
             // If this fails too, the daemon removes the endpoint.
             let _ = self.delete(&name).await;
@@ -84,28 +85,16 @@ impl ContainerNetwork {
         attached
     }
 
-    pub(super) async fn remove(&self, attachment: &Attachment) -> Result<(), Problem> {
-        self.delete(&self.endpoint_name(attachment, &self.node().await?.id))
+    pub(super) async fn remove(&self, attachment: &Attachment) -> Result<(), Error> {
+        self.delete(&self.endpoint_name(attachment, &self.client.node().await?.id))
             .await
     }
 
     /// Detaches first, because that waits until the interface is gone.
-    pub(super) async fn delete(&self, name: &str) -> Result<(), Problem> {
-        let domain = &self.domain;
-        let _: Value = self
-            .client
-            .post(&format!("/v1/endpoints/{domain}/{name}/release"), &json!({}))
-            .await?;
-        found::<Value>(
-            self.client
-                .delete(&format!("/v1/domains/{domain}/endpoints/{name}"))
-                .await,
-        )
-        .map(drop)
-    }
-
-    pub(super) async fn node(&self) -> Result<NodeIdentity, Problem> {
-        self.client.get("/v1/node").await
+    pub(super) async fn delete(&self, name: &str) -> Result<(), Error> {
+        let domain = self.domain.as_str();
+        self.client.release(domain, name, &Release::default()).await?;
+        found(self.client.delete_object(Kind::Endpoint, domain, name).await).map(drop)
     }
 
     /// By default, it starts with the short container ID that runtimes show.
@@ -134,7 +123,7 @@ impl ContainerNetwork {
 /// The client for the setting `api`.
 pub(super) fn client(api: Option<&str>) -> Result<Client, String> {
     match api.map_or_else(|| Ok(Api::default()), str::parse) {
-        Ok(Api::Unix(socket)) => Ok(Client::Unix(socket)),
+        Ok(api @ Api::Unix(_)) => Client::new(api, None).map_err(|error| error.to_string()),
         _ => Err("api must be the local daemon's socket, as unix:PATH".into()),
     }
 }
@@ -145,22 +134,22 @@ pub(super) fn decode<T: DeserializeOwned>(message: Value) -> Result<T, String> {
 }
 
 /// Formats an error for a container user, without references to manifests or `fabricctl`.
-pub(super) fn message(problem: &Problem) -> String {
+pub(super) fn message(problem: &Error) -> String {
     match problem {
-        Problem::Api(error) if !error.details.is_empty() => {
+        Error::Api(error) if !error.details.is_empty() => {
             let details = error.details.iter().map(|it| match &it.field {
                 Some(field) => format!("{}: {}", field.trim_start_matches("spec."), it.message),
                 None => it.message.clone(),
             });
             Vec::from_iter(details).join("; ").replace(", or in the same apply", "")
         }
-        _ => problem.text().trim().trim_start_matches("fabricctl: ").to_owned(),
+        _ => overlay::text::escape(&problem.to_string()),
     }
 }
 
-pub(super) fn found<T>(answer: Result<T, Problem>) -> Result<Option<T>, Problem> {
+pub(super) fn found<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
     match answer {
-        Err(Problem::Api(error)) if error.code == Code::NotFound => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         other => other.map(Some),
     }
 }

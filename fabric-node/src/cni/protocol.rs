@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use fabric_client::Error;
+use fabric_client::types::Attached;
+use fabric_client::types::error::Code;
 use ipnet::IpNet;
 use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::network::{Attachment, Requested, message};
-use crate::api::types::Attached;
-use crate::api::types::error::Code;
-use crate::ctl::Problem;
 
 /// The supported CNI versions, oldest first.
 pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", LATEST];
@@ -164,12 +164,11 @@ impl Failure {
     }
 }
 
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
+impl From<Error> for Failure {
+    fn from(problem: Error) -> Self {
         let code = match &problem {
-            Problem::Api(error) if error.code == Code::InvalidManifest => INVALID_CONFIGURATION,
-            Problem::Api(error) if error.code == Code::TryAgain => TRY_AGAIN,
-            Problem::NoDaemon(_) | Problem::Silent(_) => TRY_AGAIN,
+            Error::Api(error) if error.code == Code::InvalidManifest => INVALID_CONFIGURATION,
+            error if error.is_transient() => TRY_AGAIN,
             _ => FAILED,
         };
         Self::new(code, message(&problem))

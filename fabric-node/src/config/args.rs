@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use fabricctl::args::Output;
 use membership::id::{Label, NodeId};
 
-use super::output::Output;
 use super::{API_PORT, Address, AdvertisedAddress, Config, SavedFlags};
 
 /// The daemon that runs on every host of a Fabric cluster.

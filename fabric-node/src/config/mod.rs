@@ -6,7 +6,6 @@ mod address;
 pub mod args;
 mod discovery;
 mod keys;
-pub(crate) mod output;
 pub mod resolve;
 mod saved_flags;
 mod spelling;
@@ -15,16 +14,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use address::{Address, AdvertisedAddress};
 use bytesize::ByteSize;
+pub use discovery::{Discovery, DiscoveryError, Etcd, Server, Tls};
+pub use fabric_client::{API_PORT, DEFAULT_SOCKET};
+pub use keys::UnknownKey;
 use membership::id::Label;
 use membership::wire::Versions;
+pub use saved_flags::SavedFlags;
 use serde::Deserialize;
 
 pub use crate::compat::config::*;
-pub use address::{Address, AdvertisedAddress};
-pub use discovery::{Discovery, DiscoveryError, Etcd, Server, Tls};
-pub use keys::UnknownKey;
-pub use saved_flags::SavedFlags;
 
 /// UDP port of the mesh.
 pub const MESH_PORT: u16 = 7790;
@@ -32,14 +32,10 @@ pub const MESH_PORT: u16 = 7790;
 pub const VXLAN_PORT: u16 = 4789;
 /// UDP port of Geneve (RFC 8926 section 7).
 pub const GENEVE_PORT: u16 = 6081;
-/// TCP port of the API over TLS.
-pub const API_PORT: u16 = 7791;
 /// The first of WireGuard's two UDP ports.
 pub const WIREGUARD_PORT: u16 = 7792;
 /// The configuration file if `--config` is not given. It need not exist.
 pub const DEFAULT_FILE: &str = "/etc/fabric/fabric-node.toml";
-/// The default unix socket of the API.
-pub const DEFAULT_SOCKET: &str = "/run/fabric/api.sock";
 /// The default configuration file, whose comments document every key.
 pub const COMMENTED_DEFAULT: &str = include_str!("../../fabric-node.toml");
 

@@ -1,15 +1,52 @@
-//! `fabricctl`, a stateless client. All decisions are made by the daemon.
+//! The crate `fabricctl`, completed with `function test` and the daemon's man pages.
 
-pub mod args;
-pub(crate) mod client;
-pub(crate) mod command;
-mod error;
-pub(crate) mod output;
+mod replay;
 
-// Kept for compatibility with earlier releases.
-pub use self::args::usage;
+use std::io::Write;
+use std::path::Path;
 
-pub use self::command::run::{leave, node_id_at_socket, run};
-pub use self::error::Problem;
-pub(crate) use self::output::show::show;
-pub use crate::compat::ctl::*;
+use clap::CommandFactory as _;
+use fabricctl::args::{Cli, Command, FunctionCommand, PackageCommand};
+pub use fabricctl::*;
+
+/// Runs the command. Results go to `out`, warnings to `err`.
+pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result<(), Problem> {
+    match &cli.command {
+        Command::Function(FunctionCommand::Package(PackageCommand::Test { file, pcap, config })) => {
+            extend::show(out, cli.output, &replay::run(file, pcap, config)?, replay::table)
+        }
+        Command::Man { directory } => man(directory),
+        _ => fabricctl::run(cli, out, err).await,
+    }
+}
+
+fn man(directory: &Path) -> Result<(), Problem> {
+    extend::man(directory, Some(crate::config::args::Cli::command()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_programs_have_man_pages() {
+        let dir = tempfile::tempdir().expect("a directory");
+        man(dir.path()).expect("written");
+        for name in [
+            "fabric-node.8",
+            "fabric-node-init.8",
+            "fabricctl.1",
+            "fabricctl-endpoint-attach.1",
+            "fabricctl-user-create.1",
+        ] {
+            let text = std::fs::read_to_string(dir.path().join(name)).expect(name);
+            assert!(text.contains(".SH NAME") && text.contains("SYNOPSIS"), "{name}");
+            let title = text.lines().find(|line| line.starts_with(".TH")).expect("a title");
+            assert!(title.contains(env!("CARGO_PKG_VERSION")), "{title}");
+        }
+        for name in ["fabricctl.1", "fabricctl-status.1", "fabricctl-endpoint-attach.1"] {
+            let text = std::fs::read_to_string(dir.path().join(name)).expect(name);
+            assert!(text.contains("\\-\\-api"), "{name} lists the global options");
+        }
+    }
+}

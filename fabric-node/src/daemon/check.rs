@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 
 use datapath::{UnderlayMtu, preflight};
+use fabric_client::exit::Exit;
 use overlay::name::Mtu;
 use serde::Serialize;
 
@@ -14,7 +15,6 @@ use crate::config::Config;
 use crate::config::args::Settings;
 use crate::config::resolve::Addresses;
 use crate::ctl::args::Output;
-use crate::exit::Exit;
 use crate::wallclock;
 
 /// 2025-01-01 in seconds since the epoch. A clock before that was never set.
@@ -60,7 +60,7 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
         .into_iter()
         .map(|(name, outcome)| Check { name, outcome })
         .collect();
-    let shown = crate::ctl::show(out, output, &checks, |checks| checks.iter().map(Check::line).collect());
+    let shown = fabricctl::extend::show(out, output, &checks, |checks| checks.iter().map(Check::line).collect());
     let failed = checks
         .iter()
         .filter(|check| matches!(check.outcome, Outcome::Failed(_)));

@@ -13,12 +13,12 @@ mod setup;
 use std::io::{self, BufRead, Read, Write};
 
 use clap::CommandFactory as _;
+use fabric_client::exit::Exit;
 use membership::token::{Token, TokenTextError};
 
 use crate::config::args::{Cli, Command, Settings};
 use crate::config::resolve::ResolveError;
 use crate::config::{COMMENTED_DEFAULT, Config, ConfigError, DiscoveryError, Etcd, SavedFlags};
-use crate::exit::Exit;
 
 /// Maximum number of bytes read from standard input for a token.
 const TOKEN_MAX: u64 = 64 * 1024;

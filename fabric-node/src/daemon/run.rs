@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use datapath::{Datapath, Prober};
+use fabric_client::exit::Exit;
 use membership::service::{self, CallHandler, Membership, StartError};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -30,7 +31,6 @@ use crate::discovery;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_release, bound};
 use crate::etcd_store::EtcdStore;
-use crate::exit::Exit;
 use crate::function::fetch;
 use crate::gateway;
 use crate::metrics::WorkMetrics;

@@ -4,17 +4,17 @@ use std::fs::File;
 use std::io::{self, BufReader, Write};
 use std::path::Path;
 
+use fabric_client::backup::{self, Backup, Header, SavedVersion};
+use fabric_client::exit::Exit;
 use membership::id::{IdError, Label, NodeId, Scope};
 use membership::service::{self, DataDirLock, Outcome, Restored, SetupError, StartError};
 use membership::token::{Token, TokenTextError};
 use overlay::object::{Kind, Spec};
 
 use super::{Failure, LoadedConfig, host};
-use crate::backup::{self, Backup, Header, SavedVersion};
 use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
 use crate::encryption::key_file::KeyFile;
 use crate::etcd_store::{self, RestoreError};
-use crate::exit::Exit;
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::{ctl, discovery};

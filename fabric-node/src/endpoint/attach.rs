@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use datapath::PortState;
 use membership::id::{Label, Scope};
-use membership::service::{FactWrite, Mark, WriteError};
-use overlay::fact::{Attachment, Binding, Content as _, FactError};
+use membership::service::{FactWrite, Mark};
+use overlay::fact::{Attachment, Binding, Content as _};
 use overlay::object::Kind;
 use overlay::view::workload::{Learned, Standby};
 use overlay::view::{EndpointView, View};
@@ -16,7 +16,7 @@ use super::address_claim::{PreviousAddresses, claim_addresses, wait_for_quorum};
 use super::local::LocalEndpoints;
 use super::moves::{self, Next};
 use super::{binding, bound, conntrack, placement, standby};
-use crate::api::types::error::{ApiError, Code};
+use crate::api::types::error::ApiError;
 use crate::api::types::{Attach, Attached};
 use crate::display::object_not_found;
 use crate::reconcile::applied::{AppliedState, Target};
@@ -399,21 +399,4 @@ fn addresses(view: &View, seen: &EndpointView) -> Vec<String> {
         None => address.to_string(),
     };
     seen.addresses().map(shown).collect()
-}
-
-impl From<WriteError> for ApiError {
-    fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::TooLarge(_) | WriteError::NotHere(_) | WriteError::Removed => Self::refused(error.to_string()),
-            WriteError::Store(_) => Self::internal(error.to_string()),
-            WriteError::Changed(_) => Self::new(Code::PreconditionFailed, error.to_string()),
-            WriteError::Closed | WriteError::Clock(_) | WriteError::Leaving => Self::try_again(error.to_string()),
-        }
-    }
-}
-
-impl From<FactError> for ApiError {
-    fn from(error: FactError) -> Self {
-        Self::bad_request(error.to_string())
-    }
 }

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use etcd_client::{KeyValue, KvClient};
+use fabric_client::backup::{Backup, FORMAT, Header, SavedVersion};
 use membership::record::signed::Signed;
 
 use super::keys::{Keys, RESPONSE_MAX, read_range};
-use crate::backup::{Backup, FORMAT, Header, SavedVersion};
 use crate::config::{Etcd, Server};
 use crate::display::rfc3339;
 use crate::etcd::{SessionError, connect};

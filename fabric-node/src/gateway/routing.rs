@@ -15,7 +15,8 @@ use overlay::view::evpn::EvpnRoutes;
 use serde::Deserialize as _;
 
 use super::status::{RPC_TIMEOUT, add};
-use crate::api::types::routing::{BgpNodeStatus, BgpReport, EvpnHost, EvpnStatus, ExternalMachine, LearnedRoute};
+use crate::api::reports::BgpReport;
+use crate::api::types::routing::{BgpNodeStatus, EvpnHost, EvpnStatus, ExternalMachine, LearnedRoute};
 use crate::api::types::{Object, ObjectStatus};
 use crate::context::Context;
 use crate::display::node_names;

@@ -13,7 +13,8 @@ use overlay::object::Kind;
 use tokio::time::Instant;
 
 use super::routing;
-use crate::api::types::edge::{BackendStatus, Report};
+use crate::api::reports::Report;
+use crate::api::types::edge::BackendStatus;
 use crate::api::types::{Condition, Object, ObjectStatus};
 use crate::context::Context;
 use crate::display::node_names;

@@ -26,7 +26,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::api::types::edge::Report;
+use crate::api::reports::Report;
 use crate::api::types::encryption::PeerEncryption;
 use crate::api::types::{Audit, Direction, Drop, Path, Peer, PeerState, QuotaUsage, Status};
 

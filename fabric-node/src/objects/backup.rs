@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use fabric_client::backup::{FORMAT, Header, Writer};
 use membership::id::{Label, Scope};
 use membership::replica::Siblings;
 use overlay::function::Digest;
 
 use crate::api::backend::Chunks;
 use crate::api::types::error::ApiError;
-use crate::backup::{FORMAT, Header, Writer};
 use crate::display::rfc3339;
 use crate::packages::{self, Packages};
 use crate::reconcile::views::ViewReader;

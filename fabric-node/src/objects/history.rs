@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use membership::history::{ChangeKind, Entry, ObjectState, Timeline};
+use membership::history::{Entry, ObjectState, Timeline};
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Digest, Intent, Key};
 use membership::replica::Siblings;
-use membership::service::HistoryError;
 use membership::signed::Signed;
 use overlay::object::{Kind, Spec};
 use serde_json::Value;
 
 use super::version;
-use crate::api::types::changes::{Diff, History, HistoryEntry, ObjectDiff, Side, VersionState, Written};
+use crate::api::types::changes::{Diff, History, HistoryEntry, ObjectDiff, Side, VersionState};
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::{Moment, end_of};
 use crate::display::{domain_not_found, node_names, rfc3339, title};
@@ -95,16 +94,6 @@ fn history_entry(
         state: state.copied().unwrap_or(VersionState::Replaced),
         gap: entry.gap,
         spec: spec(intent),
-    }
-}
-
-impl From<ChangeKind> for Written {
-    fn from(act: ChangeKind) -> Self {
-        match act {
-            ChangeKind::Created => Self::Created,
-            ChangeKind::Changed => Self::Configured,
-            ChangeKind::Deleted => Self::Deleted,
-        }
     }
 }
 
@@ -263,15 +252,6 @@ pub(crate) fn display_name(domain: &Label, key: &Key) -> String {
 
 pub(crate) fn scope(domain: &Label) -> Scope {
     Scope::Domain(domain.clone())
-}
-
-impl From<HistoryError> for ApiError {
-    fn from(error: HistoryError) -> Self {
-        match error {
-            HistoryError::Store(_) => Self::internal(error.to_string()),
-            HistoryError::Closed => Self::try_again(error.to_string()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,16 +7,14 @@ use datapath::Observed;
 use ipnet::IpNet;
 use membership::hlc::Stamp;
 use membership::id::Label;
-use overlay::forwarding;
 use overlay::model::trace::{Decision, Path, Tracer, Tuple};
 use overlay::object::services::{DnsName, RecordData};
 use overlay::text::excerpt;
 use overlay::view::View;
 use serde::{Deserialize, Serialize};
 
-use crate::api::types::Direction;
 use crate::api::types::error::ApiError;
-use crate::api::types::observe::{DecidingRule, DecidingStep, Flow, FlowEnd, Traffic};
+use crate::api::types::observe::{DecidingStep, Flow, FlowEnd, Traffic};
 use crate::display::rfc3339;
 
 /// The number of records that fit in one RPC response.
@@ -137,31 +135,6 @@ impl Record {
             received,
             rules: rules.into_iter().map(Into::into).collect(),
             step,
-        }
-    }
-}
-
-impl From<Decision> for DecidingRule {
-    fn from(
-        Decision {
-            direction,
-            allows,
-            rejects,
-            rule,
-        }: Decision,
-    ) -> Self {
-        let (policy, index) = rule.map(|(policy, index)| (policy.to_string(), index)).unzip();
-        let direction = if direction == forwarding::Direction::Egress {
-            Direction::Egress
-        } else {
-            Direction::Ingress
-        };
-        Self {
-            direction,
-            allows,
-            rejects,
-            policy,
-            index,
         }
     }
 }

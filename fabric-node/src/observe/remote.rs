@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 
 use super::agent::{Agent, Call};
 use super::peer_v6::PeerV6;
+use crate::api::reports::Report;
 use crate::api::types::Peer;
-use crate::api::types::edge::Report;
 use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
 use crate::display::node_names;
 use crate::rpc;

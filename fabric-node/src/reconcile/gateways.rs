@@ -13,9 +13,10 @@ use overlay::forwarding::edge::{Gateway, NodeState};
 use overlay::view::edge::Drained;
 
 use super::directory::Directory;
-use crate::api::types::edge::{EndpointPorts, GatewayNode, Report};
+use crate::api::reports::BgpReport;
+use crate::api::reports::Report;
+use crate::api::types::edge::{EndpointPorts, GatewayNode};
 use crate::api::types::error::ApiError;
-use crate::api::types::routing::BgpReport;
 
 /// Long enough for all hosts to probe this node, and for its successor to announce the addresses.
 const HANDOVER: Duration = Duration::from_millis(600);

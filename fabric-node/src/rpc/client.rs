@@ -19,8 +19,7 @@ use tokio::time::Instant;
 use super::pages::Exports;
 use super::server;
 use super::wire::{self, Request, Response, WireError};
-use crate::api::types::edge::Report;
-use crate::api::types::routing::BgpReport;
+use crate::api::reports::{BgpReport, Report};
 use crate::context::Context;
 
 /// The part of the timeout that is reserved for the round trip.

@@ -16,8 +16,7 @@ use overlay::view::edge::PortBlock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::api::types::edge::Report;
-use crate::api::types::routing::BgpReport;
+use crate::api::reports::{BgpReport, Report};
 
 /// Version of the RPC encoding.
 const VERSION: u8 = 1;

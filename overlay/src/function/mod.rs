@@ -1,6 +1,7 @@
 //! Function packages: their file format, their manifest, and the configuration that it declares.
 
 mod config;
+mod layout;
 mod manifest;
 mod package;
 #[cfg(test)]
@@ -9,6 +10,7 @@ mod tests;
 use std::sync::LazyLock;
 
 pub use self::config::{Config, ConfigError, LIST_KEY, Settings};
+pub use self::layout::check_layout;
 pub use self::manifest::{Capability, FunctionManifest, Hook, Parameter, ParameterType};
 pub use self::package::{Digest, PACKAGE_MAX, Package, PackageError, Signer};
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use fabric_client::types::error::{ApiError, Code};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -10,7 +11,7 @@ use super::feedback::{Feedback, Reason};
 use super::watch::Listing;
 use crate::cluster::{Change, Cluster, Source};
 use crate::domain::{Id, LOAD_BALANCER, Stored};
-use crate::fabric::{self, Error, Refusal};
+use crate::fabric::{self, Error};
 use crate::pool;
 use crate::render::{Object, Renderer, host_ports};
 
@@ -170,7 +171,7 @@ impl Synchronizer {
                 let refusals = refused.entry(source.clone()).or_default();
                 *refusals += 1;
                 // A pod's endpoint that has changed meanwhile is rendered again anyway.
-                if *refusals == 1 && !(matches!(source, Source::Pod(_)) && refusal.code == "precondition_failed") {
+                if *refusals == 1 && !(matches!(source, Source::Pod(_)) && refusal.code == Code::PreconditionFailed) {
                     self.feedback.report(cluster, &source, Reason::Refused, messages);
                 }
                 if let Some(objects) = fallback::objects(&self.daemon, cluster, &source, *refusals).await? {
@@ -231,7 +232,7 @@ fn batches(writes: Vec<Write>) -> VecDeque<Vec<Write>> {
 }
 
 /// Takes the writes that a refusal is about out of their batch. It may name none.
-fn blame(batch: &mut Vec<Write>, refusal: &Refusal, domain: &str) -> Vec<(Source, BTreeSet<String>)> {
+fn blame(batch: &mut Vec<Write>, refusal: &ApiError, domain: &str) -> Vec<(Source, BTreeSet<String>)> {
     let (is_alone, mut blamed) = (batch.len() == 1, Vec::new());
     batch.retain(|write| {
         let titles = Vec::from_iter(

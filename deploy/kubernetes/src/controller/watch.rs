@@ -1,9 +1,10 @@
 //! Turns the watch streams of Kubernetes and Fabric into changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use fabric_client::types::watch::WatchEvent;
 use futures::StreamExt as _;
 use kube::api::ObjectMeta;
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Patience;
 use crate::cluster::{Change, Update};
 use crate::domain::{Id, Stored};
-use crate::fabric::{self, Event};
+use crate::fabric;
 
 /// The interval of the comparison with all of Fabric's objects.
 const LISTING_INTERVAL: Duration = Duration::from_secs(50);
@@ -104,49 +105,37 @@ where
 /// Load balancers and policies are left to `listings`: while the domain changes, a watch makes the daemon read all its
 /// objects every few seconds.
 async fn domain(daemon: fabric::Client, sender: Sender<Message>) -> Option<()> {
-    let (mut known, mut is_listed, mut patience) = (BTreeSet::<Id>::new(), false, Patience::new());
+    let mut watch = daemon.watch("networks,routers,gateways,floatingips,endpoints", None);
+    let mut listed = Some(Message::Listed);
+    let mut patience = Patience::new();
     loop {
-        let mut missing = known.clone();
-        let stream = async {
-            let mut watch = daemon
-                .watch("kinds=networks,routers,gateways,floatingips,endpoints")
-                .await?;
-            while let Some(events) = watch.next().await? {
-                let mut messages = Vec::new();
-                let change = |id, object| Message::Change(Change::Fabric(id, object));
-                for event in events {
-                    match event {
-                        Event::Added { object } => {
-                            missing.remove(&object.id);
-                            known.insert(object.id.clone());
-                            messages.push(change(object.id.clone(), Some(object)));
-                        }
-                        Event::Deleted(id) => {
-                            known.remove(&id);
-                            messages.push(change(id, None));
-                        }
-                        Event::Synced => {
-                            while let Some(id) = missing.pop_first() {
-                                known.remove(&id);
-                                messages.push(change(id, None));
-                            }
-                            messages.extend((!std::mem::replace(&mut is_listed, true)).then_some(Message::Listed));
-                            patience = Patience::new();
-                        }
-                    }
+        match watch.next().await {
+            Ok(events) => {
+                patience = Patience::new();
+                for (id, object) in events.into_iter().filter_map(new_state) {
+                    sender.send(Message::Change(Change::Fabric(id, object))).await.ok()?;
                 }
-                for message in messages {
-                    // The receiver ends only with this task.
-                    let _ = sender.send(message).await;
+                if let Some(listed) = listed.take() {
+                    sender.send(listed).await.ok()?;
                 }
             }
-            Ok(())
-        };
-        if let Err(error) = stream.await
-            && let Err(error) = patience.wait(error).await
-        {
-            return sender.send(Message::Failed(error)).await.ok();
+            Err(error) => {
+                if let Err(error) = patience.wait(error.into()).await {
+                    return sender.send(Message::Failed(error)).await.ok();
+                }
+            }
         }
+    }
+}
+
+/// The object after an event, or `None` in its place if it was deleted.
+fn new_state(event: WatchEvent) -> Option<(Id, Option<Stored>)> {
+    match event {
+        WatchEvent::Added { object } | WatchEvent::Modified { object } => {
+            Some((Id::new(&object.kind, &object.name), Some(object.into())))
+        }
+        WatchEvent::Deleted { kind, name, .. } => Some((Id { kind, name }, None)),
+        WatchEvent::Synced => None,
     }
 }
 
@@ -171,25 +160,15 @@ async fn listings(daemon: fabric::Client, sender: Sender<Message>) -> Option<()>
 }
 
 async fn list(daemon: &fabric::Client) -> Result<Listing, fabric::Error> {
-    let (began, mut objects) = (Instant::now(), Vec::new());
+    let began = Instant::now();
     let cluster_version = daemon.cluster_version().await?;
-    let mut watch = daemon
-        .watch("kinds=endpoints,securitypolicies,loadbalancers&seconds=0")
+    let events = daemon
+        .watch("endpoints,securitypolicies,loadbalancers", Some(0))
+        .next()
         .await?;
-    while let Some(events) = watch.next().await? {
-        for event in events {
-            match event {
-                Event::Added { object } => objects.push(object),
-                Event::Deleted(_) => {}
-                Event::Synced => {
-                    return Ok(Listing {
-                        began,
-                        objects,
-                        cluster_version,
-                    });
-                }
-            }
-        }
-    }
-    Err(fabric::Error::Unavailable("its list of objects ended early".into()))
+    Ok(Listing {
+        began,
+        objects: events.into_iter().filter_map(|event| new_state(event)?.1).collect(),
+        cluster_version,
+    })
 }

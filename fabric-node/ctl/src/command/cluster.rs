@@ -1,0 +1,49 @@
+//! The `cluster` commands.
+
+use fabric_client::types::upgrade::{Upgrade, UpgradeNode};
+use fabric_client::{Client, Error};
+
+use crate::args::ClusterCommand;
+use crate::output::tables::{grid, state};
+
+/// Runs the command and returns the resulting upgrade state.
+pub(super) async fn run(client: &Client, command: ClusterCommand) -> Result<Upgrade, Error> {
+    let ClusterCommand::Upgrade { finish } = command;
+    match finish {
+        false => client.get("/v1/cluster/upgrade").await,
+        true => client.post("/v1/cluster/upgrade/finish", &serde_json::json!({})).await,
+    }
+}
+
+/// Formats the nodes' versions as a table, followed by the next step.
+pub(super) fn table(upgrade: &Upgrade) -> String {
+    let rows = upgrade.nodes.iter().map(|node| {
+        vec![
+            node.name.clone(),
+            node.id.clone(),
+            node.software.clone(),
+            version_range(node),
+            state(node.state).to_owned(),
+            node.obstacle.clone().unwrap_or_else(|| "-".to_owned()),
+        ]
+    });
+    let rows = grid(&["NAME", "ID", "SOFTWARE", "WIRE", "STATE", "OBSTACLE"], rows);
+    let agreed = format!("The cluster version is {}.", upgrade.agreed);
+    let next = match upgrade.next {
+        None => "This node supports nothing newer.".to_owned(),
+        Some(next) if upgrade.nodes.iter().any(|node| node.obstacle.is_some()) => {
+            format!("Version {next} is blocked: upgrade, bring back or remove those nodes.")
+        }
+        Some(next) => {
+            format!("All nodes support version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor.")
+        }
+    };
+    format!("{rows}{agreed} {next}\n")
+}
+
+fn version_range(node: &UpgradeNode) -> String {
+    match node.oldest == node.newest {
+        true => node.newest.to_string(),
+        false => format!("{} to {}", node.oldest, node.newest),
+    }
+}
