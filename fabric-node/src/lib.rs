@@ -35,6 +35,7 @@ mod shares;
 #[cfg(test)]
 mod sim;
 mod status;
+mod tasks;
 mod wallclock;
 mod write_lock;
 

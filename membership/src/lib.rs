@@ -22,6 +22,7 @@ pub mod service;
 mod sim;
 pub mod store;
 pub mod sync;
+mod task;
 mod wallclock;
 pub mod wire;
 

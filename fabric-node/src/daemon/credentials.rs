@@ -5,25 +5,18 @@ use std::sync::Arc;
 use membership::pki::PkiError;
 use membership::service::Membership;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::api::server::https::Credentials;
+use crate::tasks::Tasks;
 
-/// Returns a channel with the current credentials, which a task updates until `stop`.
-pub(super) fn follow(
-    membership: &Membership,
-    stop: CancellationToken,
-) -> Result<watch::Receiver<Credentials>, PkiError> {
+/// Returns a channel with the current credentials, which a task updates.
+pub(super) fn follow(membership: &Membership, tasks: &Tasks) -> Result<watch::Receiver<Credentials>, PkiError> {
     let mut changes = membership.credentials_changed();
     changes.mark_unchanged();
     let (sender, receiver) = watch::channel(current(membership)?);
     let membership = membership.clone();
-    tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                changed = changes.changed() => if changed.is_err() { return },
-            }
+    tasks.spawn("the update of the API's certificate", async move {
+        while changes.changed().await.is_ok() {
             match current(&membership) {
                 Ok(credentials) => drop(sender.send_replace(credentials)),
                 Err(error) => tracing::error!("the API keeps its previous certificate: {error}"),

@@ -19,7 +19,7 @@ pub(super) fn stopping() {
 /// timeout.
 pub(super) async fn watchdog<F: Future<Output = bool>>(alive: impl Fn() -> F) {
     let Some(allowed) = sd_notify::watchdog_enabled() else {
-        return;
+        return std::future::pending().await;
     };
     let mut tick = tokio::time::interval((allowed / 3).max(Duration::from_millis(10)));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
 use datapath::{Datapath, Prober};
 use fabric_client::exit::Exit;
 use membership::service::{self, CallHandler, Membership, StartError};
@@ -13,7 +12,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -43,10 +42,11 @@ use crate::reconcile::announce::Announcer;
 use crate::reconcile::encryption::Encryptor;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::ViewReader;
-use crate::reconcile::{Handle, Reconciler, paths};
+use crate::reconcile::{Handle, Parts, Reconciler, paths};
 use crate::rpc;
 use crate::services;
 use crate::status::sources::StatusSources;
+use crate::tasks::Tasks;
 use crate::write_lock::WriteLock;
 
 /// How long startup waits for the stored state to be applied to the datapath.
@@ -95,14 +95,12 @@ struct Running {
     addresses_in_use: Vec<IpAddr>,
     membership: Membership,
     reconcile: Handle,
-    reconciler: SupervisedTask,
-    claims: SupervisedTask,
-    bindings: SupervisedTask,
-    services: SupervisedTask,
-    gateways: SupervisedTask,
-    server: SupervisedTask,
-    stop_server: CancellationToken,
-    stop_reconciler: CancellationToken,
+    /// The API and the other sources of changes, which stop first.
+    writers: Tasks,
+    tasks: Tasks,
+    server: JoinHandle<()>,
+    reconciler: JoinHandle<()>,
+    claims: JoinHandle<()>,
     stop_timeout: Duration,
 }
 
@@ -167,64 +165,58 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         .map_err(Failure::datapath)?;
     let prober = Prober::open(&kernel).map_err(Failure::datapath)?;
     let encrypted_prober = datapath.encrypted_prober().map_err(Failure::datapath)?;
-    let (stop_server, stop_reconciler) = (CancellationToken::new(), CancellationToken::new());
-    let (targets, paths) = paths::start(prober, encrypted_prober, &stop_reconciler);
-    let sight = ViewReader::new(membership.clone());
-    let (port, work) = (config.underlay.port, WorkMetrics::default());
+    let tasks = Tasks::default();
+    let (targets, paths) = paths::start(prober, encrypted_prober, &tasks);
+    let views = ViewReader::new(membership.clone());
+    let work = WorkMetrics::default();
     let quarantine = Quarantine::open(&config.node.data);
-    let (reconciler, reconcile) = Reconciler::new(
-        sight.clone(),
-        membership.clone(),
-        (
-            datapath,
-            targets,
-            Announcer::new(sender.clone()),
-            Encryptor::open(config, membership.id()),
-        ),
-        addresses.clone(),
-        port,
-        (work.clone(), quarantine.clone()),
+    let (reconciler, reconcile) = Reconciler::new(Parts {
+        membership: membership.clone(),
+        views: views.clone(),
+        datapath,
+        paths: targets,
+        announcer: Announcer::new(sender.clone()),
+        encryptor: Encryptor::open(config, membership.id()),
+        addresses: addresses.clone(),
+        tunnel_port: config.underlay.port,
+        metrics: work.clone(),
+        quarantine: quarantine.clone(),
+    });
+    tasks.spawn(
+        "the path monitor",
+        reconcile.clone().watch_paths(paths.clone(), membership.clone()),
     );
-    tokio::spawn(reconcile.clone().watch_paths(paths.clone(), membership.clone()));
     let refusals: Arc<Refusals> = Arc::default();
-    let discovery = discover(etcd, &membership, &addresses, stop_reconciler.clone());
+    let discovery = discover(etcd, &membership, &addresses, &tasks);
     let context = context.get_or_init(|| Context {
         gateway_reports: Arc::default(),
         membership: membership.clone(),
-        views: sight.clone(),
+        views: views.clone(),
         reconcile: reconcile.clone(),
         packages,
     });
-    tokio::spawn(
-        stop_reconciler
-            .clone()
-            .run_until_cancelled_owned(fetch::run(context.clone())),
-    );
-    let store = EtcdStore::start(store, &membership, &context.packages, stop_reconciler.clone());
+    tasks.spawn("package distribution", fetch::run(context.clone()));
+    let store = EtcdStore::start(store, &membership, &context.packages, &tasks);
     let status = Arc::new(StatusSources {
         store: store.clone(),
         membership: membership.clone(),
-        views: sight.clone(),
+        views: views.clone(),
         reconcile: reconcile.clone(),
         paths,
         addresses,
-        tunnel_port: port,
+        tunnel_port: config.underlay.port,
         refusals: refusals.clone(),
         discovery,
         quarantine: quarantine.clone(),
         started: Instant::now(),
     });
     let agent = agent.get_or_init(|| Agent::new(status.clone(), observer).into());
-    tokio::spawn(
-        stop_reconciler
-            .clone()
-            .run_until_cancelled_owned(agent.clone().expire_sessions()),
-    );
+    tasks.spawn("the expiry of traces", agent.clone().expire_sessions());
     let writes = Arc::new(WriteLock::default());
     let node = Node {
         objects: ObjectStore {
             membership: membership.clone(),
-            views: sight.clone(),
+            views: views.clone(),
             context: context.clone(),
             writes: writes.clone(),
             etcd: store,
@@ -232,18 +224,18 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
         },
         endpoints: Arc::new(LocalEndpoints {
             membership: membership.clone(),
-            views: sight.clone(),
+            views: views.clone(),
             context: context.clone(),
             writes,
             quarantine: quarantine.clone(),
         }),
         status,
         agent: agent.clone(),
-        views: sight,
+        views,
         reconcile: reconcile.clone(),
         work,
     };
-    let reconciler = tokio::spawn(reconciler.run(stop_reconciler.clone()));
+    let reconciler = tasks.spawn_graceful("the reconciler", |stop| reconciler.run(stop));
     wait_for_first_pass(&reconcile).await;
     if let Some((events, path)) = events.zip(config.flow_log.path.clone()) {
         let log = FlowLog::new(
@@ -252,55 +244,38 @@ async fn start(config: &Config, etcd: Option<Etcd>, unix: UnixListener) -> Resul
             config.flow_log.max_size.as_u64(),
             node.work.clone(),
         );
-        let stop = stop_reconciler.clone();
-        std::thread::spawn(move || log.run(events, &stop));
+        tasks.spawn_thread("the flow log", |stop| log.run(events, stop));
     }
     let node = Arc::new(node);
-    tokio::spawn({
-        let (node, stop) = (node.clone(), stop_server.clone());
+    let endpoints = &node.endpoints;
+    let claims = tasks.spawn_graceful("address release", |stop| address_release::run(endpoints.clone(), stop));
+    let (hold, held) = gateway::held::channel(sender.clone());
+    tasks.spawn("DHCP and DNS", services::run(endpoints.clone(), punts, sender, hold));
+    tasks.spawn("the gateway task", gateway::run(endpoints.clone(), monitor, nat, held));
+    let writers = Tasks::default();
+    writers.spawn_graceful("the binding task", |stop| bound::run(endpoints.clone(), stop));
+    writers.spawn_graceful("container clean-up", |stop| {
+        let node = node.clone();
         async move { containers::run(&node.objects, stop).await }
     });
-    let claims = tokio::spawn(address_release::run(node.endpoints.clone(), stop_reconciler.clone()));
-    let bindings = tokio::spawn(bound::run(node.endpoints.clone(), stop_server.clone()));
-    let (hold, held) = gateway::held::channel(sender.clone());
-    let services = tokio::spawn(services::run(
-        node.endpoints.clone(),
-        punts,
-        sender,
-        hold,
-        stop_reconciler.clone(),
-    ));
-    let gateways = tokio::spawn(gateway::run(
-        node.endpoints.clone(),
-        monitor,
-        nat,
-        held,
-        stop_reconciler.clone(),
-    ));
-    let changes = TaskTracker::new();
-    let router = router(node, changes.clone());
     let https = match tcp {
-        Some(tcp) => {
-            let credentials = credentials::follow(&membership, stop_server.clone());
-            Some((tcp, credentials.map_err(ServeError::from)?))
-        }
+        Some(tcp) => Some((
+            tcp,
+            credentials::follow(&membership, &writers).map_err(ServeError::from)?,
+        )),
         None => None,
     };
-    let server = tokio::spawn(serve_all(unix, https, (router, changes), refusals, stop_server.clone()));
-    let stop_timeout = config.node.stop_timeout;
+    let server = writers.spawn_graceful("the API", |stop| serve_all(unix, https, node, refusals, stop));
     Ok(Running {
         addresses_in_use: used,
         membership,
         reconcile,
-        reconciler: SupervisedTask::new("the reconcile task", reconciler),
-        claims: SupervisedTask::new("the address release task", claims),
-        bindings: SupervisedTask::new("the binding task", bindings),
-        services: SupervisedTask::new("DHCP and DNS", services),
-        gateways: SupervisedTask::new("the gateway task", gateways),
-        server: SupervisedTask::new("the API", server),
-        stop_server,
-        stop_reconciler,
-        stop_timeout,
+        writers,
+        tasks,
+        server,
+        reconciler,
+        claims,
+        stop_timeout: config.node.stop_timeout,
     })
 }
 
@@ -309,7 +284,7 @@ fn discover(
     etcd: Option<Etcd>,
     membership: &Membership,
     addresses: &Addresses,
-    stop: CancellationToken,
+    tasks: &Tasks,
 ) -> watch::Receiver<Vec<Alarm>> {
     let own = discovery::Registration {
         cluster: membership.cluster().id,
@@ -317,17 +292,19 @@ fn discover(
         addresses: addresses.advertise.clone(),
     };
     let membership = membership.clone();
-    discovery::start(etcd, own, Arc::new(move |hints| membership.hint(hints)), stop)
+    discovery::start(etcd, own, Arc::new(move |hints| membership.hint(hints)), tasks)
 }
 
 /// Serves the API on the unix socket and, if configured, over TLS. Returns after all running writes have finished.
 async fn serve_all(
     unix: UnixListener,
     https: Option<(TcpListener, watch::Receiver<Credentials>)>,
-    (router, changes): (Router, TaskTracker),
+    node: Arc<Node>,
     refusals: Arc<Refusals>,
     stop: CancellationToken,
 ) {
+    let changes = TaskTracker::new();
+    let router = router(node, changes.clone());
     let local = unix::serve(unix, router.clone(), stop.clone().cancelled_owned());
     match https {
         None => local.await,
@@ -343,7 +320,7 @@ async fn serve_all(
 /// Waits until the stored state is applied, so that the node does not report readiness earlier.
 async fn wait_for_first_pass(reconcile: &Handle) {
     let mut applied = reconcile.applied();
-    if tokio::time::timeout(FIRST_PASS_TIMEOUT, applied.wait_for(|applied| applied.started))
+    if timeout(FIRST_PASS_TIMEOUT, applied.wait_for(|applied| applied.started))
         .await
         .is_err()
     {
@@ -353,24 +330,22 @@ async fn wait_for_first_pass(reconcile: &Handle) {
 
 impl Running {
     /// Runs until a signal or an address change, then shuts down. Fails if a task ends unexpectedly.
-    async fn run_until_stopped(mut self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
+    async fn run_until_stopped(self, config: &Config, signals: &mut (Signal, Signal)) -> Result<Stop, Failure> {
         let reconcile = self.reconcile.clone();
-        let watchdog = tokio::spawn(notify::watchdog(move || {
+        let watchdog = notify::watchdog(move || {
             let reconcile = reconcile.clone();
             async move { reconcile.status().await.is_ok() }
-        }));
+        });
         notify::ready();
         tracing::info!(node = %self.membership.id(), "ready");
+        let failed = |task| Err(Failure::new(Exit::TryAgain, format!("{task} stopped unexpectedly")));
         let ended = tokio::select! {
             () = stop_signal(signals) => Ok(Stop::Signal),
             () = renumber::changed(config, &self.addresses_in_use) => Ok(Stop::Renumbered),
-            why = self.reconciler.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            why = self.claims.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            why = self.services.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            why = self.bindings.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            why = self.gateways.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            why = self.server.ended() => Err(Failure::new(Exit::TryAgain, why)),
-            () = self.membership.stopped() => Err(Failure::new(Exit::TryAgain, "membership stopped unexpectedly")),
+            task = self.tasks.failed() => failed(task),
+            task = self.writers.failed() => failed(task),
+            () = self.membership.stopped() => failed("membership"),
+            () = watchdog => failed("the watchdog"),
         };
         if let Err(failure) = &ended {
             tracing::error!(%failure, "stopping");
@@ -378,56 +353,24 @@ impl Running {
         if !matches!(ended, Ok(Stop::Renumbered)) {
             notify::stopping();
         }
-        watchdog.abort();
         self.stop().await;
         ended
     }
 
-    async fn stop(mut self) {
-        self.stop_server.cancel();
-        if !self.server.ends_within(self.stop_timeout).await {
+    async fn stop(self) {
+        self.writers.stop();
+        if timeout(self.stop_timeout, self.server).await.is_err() {
             tracing::warn!("requests were cut off");
         }
-        self.stop_reconciler.cancel();
-        if !self.reconciler.ends_within(self.stop_timeout).await {
+        self.tasks.stop();
+        if timeout(self.stop_timeout, self.reconciler).await.is_err() {
             tracing::warn!("the datapath was left in the midst of a change; the next start completes it");
         }
-        if !self.claims.ends_within(self.stop_timeout).await {
+        if timeout(self.stop_timeout, self.claims).await.is_err() {
             tracing::warn!("address release was interrupted; the next start completes it");
         }
         self.membership.shutdown().await;
         tracing::info!("stopped; forwarding continues");
-    }
-}
-
-/// A task that should run as long as the node does. Guards against polling its handle after completion.
-struct SupervisedTask {
-    name: &'static str,
-    task: Option<JoinHandle<()>>,
-}
-
-impl SupervisedTask {
-    fn new(name: &'static str, task: JoinHandle<()>) -> Self {
-        let task = Some(task);
-        Self { name, task }
-    }
-
-    /// Waits for the task to end and returns the reason. Later calls never resolve.
-    async fn ended(&mut self) -> String {
-        let Some(task) = &mut self.task else {
-            return std::future::pending().await;
-        };
-        let ended = task.await;
-        self.task = None;
-        match ended {
-            Ok(()) => format!("{} stopped unexpectedly", self.name),
-            Err(error) => format!("{} ended: {error}", self.name),
-        }
-    }
-
-    /// Whether the task has already ended or ends within `time`.
-    async fn ends_within(&mut self, time: Duration) -> bool {
-        self.task.is_none() || tokio::time::timeout(time, self.ended()).await.is_ok()
     }
 }
 
@@ -477,31 +420,5 @@ impl From<StartError> for Failure {
             | StartError::ForeignStore(..)
             | StartError::Other(_) => Self::new(Exit::Refused, error.to_string()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn finished_task_can_be_awaited_again() {
-        let mut part = SupervisedTask::new("a part", tokio::spawn(async {}));
-        assert_eq!(part.ended().await, "a part stopped unexpectedly");
-        assert!(part.ends_within(Duration::ZERO).await, "it has ended");
-    }
-
-    #[tokio::test]
-    async fn panicked_task_is_reported_and_can_be_awaited_again() {
-        let mut part = SupervisedTask::new("a part", tokio::spawn(async { panic!("on purpose") }));
-        let why = part.ended().await;
-        assert!(why.contains("a part ended") && why.contains("panicked"), "{why}");
-        assert!(part.ends_within(Duration::ZERO).await, "it has ended");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn waiting_for_stuck_task_times_out() {
-        let mut part = SupervisedTask::new("a part", tokio::spawn(std::future::pending()));
-        assert!(!part.ends_within(Duration::from_secs(5)).await);
     }
 }

@@ -27,7 +27,6 @@ use membership::id::{ClusterId, NodeId};
 use membership::token::Token;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::address_book::AddressBook;
@@ -35,6 +34,7 @@ use self::attempts::Attempts;
 use self::entry::KeyPrefix;
 use crate::api::types::Alarm;
 use crate::config::Etcd;
+use crate::tasks::Tasks;
 
 /// Timeout, over all servers, for looking up an anchor's addresses.
 const SEEDS_DEADLINE: Duration = Duration::from_secs(20);
@@ -60,13 +60,13 @@ pub(crate) fn fuzz_entry(bytes: &[u8]) {
     }
 }
 
-/// Spawns the task that registers this node in etcd and passes on the other nodes' addresses, until `stop`. Returns a
+/// Spawns the task that registers this node in etcd and passes on the other nodes' addresses. Returns a
 /// channel with its current alarms.
 pub(crate) fn start(
     etcd: Option<Etcd>,
     own: Registration,
     hint: Arc<HintSink>,
-    stop: CancellationToken,
+    tasks: &Tasks,
 ) -> watch::Receiver<Vec<Alarm>> {
     let (alarms, receiver) = watch::channel(Vec::new());
     if let Some(etcd) = etcd {
@@ -79,7 +79,7 @@ pub(crate) fn start(
             hint,
             alarms,
         });
-        tokio::spawn(async move { stop.run_until_cancelled(run(follower)).await });
+        tasks.spawn("etcd discovery", run(follower));
     }
     receiver
 }

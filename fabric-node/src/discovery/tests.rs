@@ -127,12 +127,12 @@ struct Node {
     own: Registration,
     hints: watch::Receiver<BTreeMap<NodeId, Vec<SocketAddr>>>,
     alarms: watch::Receiver<Vec<Alarm>>,
-    stop: CancellationToken,
+    tasks: Tasks,
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.tasks.stop();
     }
 }
 
@@ -147,15 +147,13 @@ fn registration(n: u8) -> Registration {
 impl Node {
     fn start(etcd: Option<crate::config::Etcd>, own: Registration) -> Self {
         let (sender, hints) = watch::channel(BTreeMap::new());
-        let (hint, stop) = (
-            Arc::new(move |all| drop(sender.send_replace(all))),
-            CancellationToken::new(),
-        );
+        let hint = Arc::new(move |all| drop(sender.send_replace(all)));
+        let tasks = Tasks::default();
         Self {
-            alarms: start(etcd, own.clone(), hint, stop.clone()),
+            alarms: start(etcd, own.clone(), hint, &tasks),
             own,
             hints,
-            stop,
+            tasks,
         }
     }
 

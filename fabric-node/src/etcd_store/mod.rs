@@ -21,7 +21,6 @@ use membership::service::{FactWrite, Liveness, Membership};
 use overlay::fact::FactKind;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use self::lock::LockError;
 pub(crate) use self::lock::{Lock, Resource, WriteFailure};
@@ -31,6 +30,7 @@ use crate::api::types::Alarm;
 use crate::api::types::error::ApiError;
 use crate::config::Etcd;
 use crate::packages::Packages;
+use crate::tasks::Tasks;
 
 /// The first cluster version whose nodes all respect the locks.
 const SINCE: u16 = 7;
@@ -46,18 +46,16 @@ pub(crate) struct EtcdStore {
 }
 
 impl EtcdStore {
-    pub(crate) fn start(
-        etcd: Option<Etcd>,
-        membership: &Membership,
-        packages: &Packages,
-        stop: CancellationToken,
-    ) -> Self {
+    pub(crate) fn start(etcd: Option<Etcd>, membership: &Membership, packages: &Packages, tasks: &Tasks) -> Self {
         let announce = announce(membership.clone(), etcd.is_some());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(announce));
+        tasks.spawn("the announcement of the store", async {
+            announce.await;
+            std::future::pending().await
+        });
         let state = etcd.map(|etcd| {
             let (sender, receiver) = watch::channel(State::Connecting);
             let sessions = session::run(Arc::new(etcd), membership.clone(), packages.clone(), sender);
-            tokio::spawn(stop.run_until_cancelled_owned(sessions));
+            tasks.spawn("the etcd store", sessions);
             receiver
         });
         Self {

@@ -15,22 +15,14 @@ use std::sync::Arc;
 
 use datapath::{GatewayMonitor, NatTables, PortUse};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use self::allocator::Allocator;
 use self::held::Held;
 use crate::endpoint::local::LocalEndpoints;
 
-pub(crate) async fn run(
-    local: Arc<LocalEndpoints>,
-    monitor: GatewayMonitor,
-    tables: NatTables,
-    held: Held,
-    stop: CancellationToken,
-) {
+pub(crate) async fn run(local: Arc<LocalEndpoints>, monitor: GatewayMonitor, tables: NatTables, held: Held) {
     let (tables, (measured, used)) = (Arc::new(tables), watch::channel(PortUse::new()));
     tokio::select! {
-        () = stop.cancelled() => {}
         () = failover::run(&local, monitor) => {}
         () = sweep::run(&local, tables.clone(), measured) => {}
         () = inbound::run(&local.context, tables.clone()) => {}

@@ -95,55 +95,58 @@ pub(crate) struct Reconciler {
     evpn_due: Instant,
 }
 
+/// What a [`Reconciler`] is built from.
+pub(crate) struct Parts {
+    pub(crate) membership: Membership,
+    pub(crate) views: ViewReader,
+    pub(crate) datapath: Datapath,
+    pub(crate) paths: ProbeTargets,
+    pub(crate) announcer: Announcer,
+    pub(crate) encryptor: Encryptor,
+    pub(crate) addresses: Addresses,
+    pub(crate) tunnel_port: u16,
+    pub(crate) metrics: WorkMetrics,
+    pub(crate) quarantine: Quarantine,
+}
+
 impl Reconciler {
     /// Creates the task for an open datapath. [`Self::run`] drives it.
-    pub(crate) fn new(
-        sight: ViewReader,
-        membership: Membership,
-        (datapath, paths, announcer, encryptor): (Datapath, ProbeTargets, Announcer, Encryptor),
-        addresses: Addresses,
-        port: u16,
-        (work, quarantine): (WorkMetrics, Quarantine),
-    ) -> (Self, Handle) {
-        let (sender, questions) = mpsc::channel(QUERY_QUEUE_LEN);
-        let (force, seen) = watch::channel(AppliedState::default());
-        let begun = Arc::new(AtomicU64::new(0));
+    pub(crate) fn new(parts: Parts) -> (Self, Handle) {
+        let (sender, queries) = mpsc::channel(QUERY_QUEUE_LEN);
+        let applied = watch::Sender::new(AppliedState::default());
         let handle = Handle {
             queries: sender,
-            applied: seen,
-            encryption: encryptor.applied.subscribe(),
-            passes_started: begun.clone(),
+            applied: applied.subscribe(),
+            encryption: parts.encryptor.applied.subscribe(),
+            passes_started: Arc::default(),
             directory: Directory::default(),
         };
-        let (agenda, first, following) = Default::default();
-        (
-            Self {
-                membership,
-                views: sight,
-                datapath,
-                paths,
-                addresses,
-                port,
-                queue: agenda,
-                initial_sync: first,
-                inputs: Inputs::default(),
-                change_count: 0,
-                idle: BTreeSet::new(),
-                compiler: following,
-                queries: questions,
-                applied: force,
-                passes_started: begun,
-                metrics: work,
-                checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
-                directory: handle.directory.clone(),
-                announcer,
-                encryptor,
-                quarantine,
-                unreachable: health::Unreachable::default(),
-                evpn_due: Instant::now(),
-            },
-            handle,
-        )
+        let reconciler = Self {
+            membership: parts.membership,
+            views: parts.views,
+            datapath: parts.datapath,
+            paths: parts.paths,
+            addresses: parts.addresses,
+            port: parts.tunnel_port,
+            queue: WorkQueue::default(),
+            initial_sync: InitialSync::default(),
+            inputs: Inputs::default(),
+            change_count: 0,
+            idle: BTreeSet::new(),
+            compiler: IncrementalCompiler::default(),
+            queries,
+            applied,
+            passes_started: handle.passes_started.clone(),
+            metrics: parts.metrics,
+            checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
+            directory: handle.directory.clone(),
+            announcer: parts.announcer,
+            encryptor: parts.encryptor,
+            quarantine: parts.quarantine,
+            unreachable: health::Unreachable::default(),
+            evpn_due: Instant::now(),
+        };
+        (reconciler, handle)
     }
 
     /// Runs until stopped, and leaves the datapath programmed. No source of work can starve another, and none
@@ -171,7 +174,7 @@ impl Reconciler {
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                Some(question) = self.queries.recv() => warn_if_slow(&"query", self.handle_query(question)).await,
+                Some(query) = self.queries.recv() => warn_if_slow(&"query", self.handle_query(query)).await,
                 () = sleep_until(next) => if let Some(job) = self.queue.take(Instant::now()) {
                     warn_if_slow(&job, self.run_job(job.clone())).await;
                 },
@@ -250,9 +253,9 @@ impl Reconciler {
         domains
     }
 
-    async fn handle_query(&mut self, question: Query) {
+    async fn handle_query(&mut self, query: Query) {
         // Send errors are ignored: the caller may have timed out.
-        match question {
+        match query {
             Query::Unreachable(hosts) => self.set_unreachable(hosts),
             Query::RotateKeys(to) => drop(to.send(self.rotate_keys().await)),
             // These may read whole conntrack tables.

@@ -9,7 +9,8 @@ use overlay::name::DomainName;
 use overlay::object::domain::Encryption;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
+
+use crate::tasks::Tasks;
 
 /// For each domain, the VTEPs of the hosts that its FDB entries point to.
 type HostsByDomain = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
@@ -62,14 +63,11 @@ impl Paths {
     }
 }
 
-/// Spawns the prober tasks, which run until stopped.
-pub(crate) fn start(clear: Prober, encrypted: Prober, stop: &CancellationToken) -> (ProbeTargets, Paths) {
+/// Spawns the prober tasks.
+pub(crate) fn start(clear: Prober, encrypted: Prober, tasks: &Tasks) -> (ProbeTargets, Paths) {
     let spawn = |prober, targets: &watch::Sender<HostsByDomain>| {
         let (found, paths) = watch::channel(BTreeMap::new());
-        tokio::spawn(
-            stop.clone()
-                .run_until_cancelled_owned(run(prober, targets.subscribe(), found)),
-        );
+        tasks.spawn("path probing", run(prober, targets.subscribe(), found));
         paths
     };
     let targets = ProbeTargets::default();

@@ -128,15 +128,17 @@ async fn reconciler() -> Reconciler {
         ipv4,
         ipv6: None,
     };
-    let view_reader = ViewReader::new(membership.clone());
-    let arp = Announcer::new(datapath.services().unwrap().1.into());
-    Reconciler::new(
-        view_reader,
+    let parts = Parts {
+        views: ViewReader::new(membership.clone()),
         membership,
-        (datapath, ProbeTargets::default(), arp, encryptor),
+        announcer: Announcer::new(datapath.services().unwrap().1.into()),
+        datapath,
+        paths: ProbeTargets::default(),
+        encryptor,
         addresses,
-        4789,
-        (WorkMetrics::default(), quarantine),
-    )
-    .0
+        tunnel_port: 4789,
+        metrics: WorkMetrics::default(),
+        quarantine,
+    };
+    Reconciler::new(parts).0
 }

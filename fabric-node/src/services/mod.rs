@@ -27,7 +27,6 @@ use datapath::{
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::frame::{Payload, Request};
@@ -57,23 +56,20 @@ struct Server {
     moves: HashMap<u32, JoinHandle<()>>,
 }
 
-/// Serves until stopped.
+/// Serves punted frames. Returns only after a failure.
 pub(crate) async fn run(
     local: Arc<LocalEndpoints>,
     mut receiver: ServiceReceiver,
     sender: Arc<ServiceSender>,
     hold: Hold,
-    stop: CancellationToken,
 ) {
     let mut server = Server::new(local.clone(), sender.clone(), hold);
     let mut checks = AbortOnDropHandle::new(tokio::spawn(health::run(local, sender, server.health.clone())));
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut stopped = std::pin::pin!(stop.cancelled());
     loop {
         tokio::select! {
             biased;
-            () = &mut stopped => return,
             _ = &mut checks => return,
             now = ticks.tick() => server.tick(now),
             punted = receiver.receive(), if server.queue.is_empty() => match punted {

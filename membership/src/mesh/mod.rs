@@ -52,6 +52,7 @@ use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
 use crate::pki::identity::NodeKey;
 use crate::pki::{self, Roots};
+use crate::task::cancel_on_failure;
 use crate::wallclock;
 use crate::wire::Versions;
 
@@ -180,6 +181,7 @@ struct Shared {
     gossip_limiter: Mutex<GossipRateLimiter>,
     connection_limiter: ConnectionLimiter,
     stop: CancellationToken,
+    failed: CancellationToken,
     tasks: TaskTracker,
 }
 
@@ -222,10 +224,15 @@ impl Mesh {
             gossip_limiter: Mutex::default(),
             connection_limiter: ConnectionLimiter::default(),
             stop: CancellationToken::new(),
+            failed: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
-        shared.tasks.spawn(listen::accept(shared.clone()));
-        shared.tasks.spawn(dial::run(shared.clone()));
+        shared
+            .tasks
+            .spawn(cancel_on_failure(shared.failed.clone(), listen::accept(shared.clone())));
+        shared
+            .tasks
+            .spawn(cancel_on_failure(shared.failed.clone(), dial::run(shared.clone())));
         Ok(Self(shared))
     }
 
@@ -386,6 +393,11 @@ impl Mesh {
         shared
             .endpoint
             .close((Close::Shutdown as u32).into(), b"the node is shutting down");
+    }
+
+    /// Is cancelled if the task that accepts or that dials connections has failed.
+    pub(crate) fn failed(&self) -> CancellationToken {
+        self.0.failed.clone()
     }
 
     /// Notifies the peers and closes the endpoint, waiting at most 2 s.

@@ -67,9 +67,11 @@ impl Engine {
         let mut live = self.gossip.live();
         let stop = self.state.stop.clone();
         let _ended = stop.clone().drop_guard();
+        let mesh_failed = self.mesh.failed();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
+                () = mesh_failed.cancelled() => return,
                 _ = ticks.tick() => self.tick().await,
                 Ok(()) = live.changed() => {
                     let live = live.borrow_and_update().clone();

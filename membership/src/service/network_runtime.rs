@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use super::shared::state::State;
 use crate::counter::Counter;
 use crate::sync::TICK;
+use crate::task::cancel_on_failure;
 use crate::wallclock;
 
 /// How long the thread outlives its peer, so that the connections close gracefully.
@@ -35,7 +36,7 @@ impl NetworkRuntime {
     pub(super) async fn run(self, state: Arc<State>) {
         let stop = state.stop.clone();
         if let Some(runtime) = &self.0 {
-            runtime.spawn(watch_timers(state));
+            runtime.spawn(cancel_on_failure(stop.clone(), watch_timers(state)));
         }
         stop.cancelled().await;
         sleep(LINGER).await;

@@ -30,6 +30,7 @@ use crate::replica::Replica;
 use crate::store::data_dir::{DataDir, DataDirError, NodeFiles};
 use crate::store::{Loaded, Store, StoreError};
 use crate::sync::Replicator;
+use crate::task::cancel_on_failure;
 use crate::wallclock;
 
 /// Capacity of the engine's queue of mesh events. When it is full, peers get backpressure.
@@ -164,10 +165,22 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     tokio::spawn(network.run(state.clone()));
     let engine = Engine::new(state.clone(), mesh.clone(), gossip.clone()).await;
     let engine = tokio::spawn(engine.run(events, commands));
-    tokio::spawn(writing::run(state.clone(), write_rx));
-    tokio::spawn(maintenance::run(Arc::downgrade(&state), mesh.downgrade()));
-    tokio::spawn(renewal::run(Arc::downgrade(&state), mesh.downgrade()));
-    tokio::spawn(clocks::run(Arc::downgrade(&state), mesh.downgrade()));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        writing::run(state.clone(), write_rx),
+    ));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        maintenance::run(Arc::downgrade(&state), mesh.downgrade()),
+    ));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        renewal::run(Arc::downgrade(&state), mesh.downgrade()),
+    ));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        clocks::run(Arc::downgrade(&state), mesh.downgrade()),
+    ));
     let engine = Mutex::new(Some(engine));
     publish_own_record(
         Membership(Arc::new(Inner {

@@ -38,7 +38,8 @@ pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, 
     let (report, mut results) = mpsc::unbounded_channel();
     // The first pass covers all domains, to withdraw the results of an earlier run of the daemon.
     let mut published = local.views.domains();
-    loop {
+    // A target's task ends only by a panic.
+    while !running.values().any(|(task, _)| task.is_finished()) {
         let (wanted, mut before) = (
             throttle(targets(&local.context.reconcile.directory.read())),
             std::mem::take(&mut running),
