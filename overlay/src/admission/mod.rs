@@ -3,31 +3,12 @@
 //!
 //! Concurrent writes on two nodes can still violate these rules. [`crate::compile()`] then lets the older object win.
 //!
-//! `fill` chooses values, `rules` and `routing` validate, and [`delete()`] finds an object's dependants.
+//! `fill` chooses values, `rules` validates them against `state`, and `plan` orders the writes.
 
-mod addressing;
-mod affected;
-pub mod catalogue;
-mod chains;
-pub(crate) mod contents;
-pub mod delete;
-mod edge;
-mod edge_fault;
-mod evpn;
-mod externals;
 mod fill;
-mod floating;
-pub mod hazards;
-mod holders;
-mod lookup;
-pub mod order;
-pub mod privilege;
-pub mod quota;
-pub mod refusal;
-mod routing;
+mod plan;
 mod rules;
-pub mod selectors;
-mod workloads;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,15 +16,17 @@ use membership::hlc::Stamp;
 use membership::record::RECORD_MAX;
 
 use self::catalogue::{Catalogue, Contents};
-use self::externals::Externals;
+pub use self::plan::delete::{self, DeleteError, DeletionOrder, delete, prune, prune_owned};
+pub use self::plan::{hazards, order, selectors};
+pub use self::rules::chains::ChainFault;
+pub use self::rules::edge_fault::EdgeFault;
+pub use self::rules::refusal::{self, Refusal, Rule};
+pub use self::rules::{privilege, quota};
+pub use self::state::catalogue;
+use self::state::externals::Externals;
 use crate::object::{Object, Spec};
 use crate::types::name::DomainName;
 use crate::view::vni::{Owner, Owners};
-
-pub use chains::ChainFault;
-pub use delete::{DeleteError, DeletionOrder, delete, prune, prune_owned};
-pub use edge_fault::EdgeFault;
-pub use refusal::{Refusal, Rule};
 
 /// Maximum size of an object's body, in bytes. It leaves room for the record's other fields (under 1 KB) and its causal
 /// context.
@@ -148,12 +131,12 @@ fn admit_domain(
     let (after, holders) = fill::fill(domain, before, part, vnis, &catalogue.contested);
     let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, catalogue);
     refusals.extend(quota::check(before, &after, part, catalogue));
-    let outside = edge::Outside {
+    let outside = rules::edge::Outside {
         nodes: &catalogue.node_addresses,
         externals,
     };
-    refusals.extend(edge::check(domain, before, &after, part, &outside));
-    refusals.extend(chains::check(before, &after, part));
+    refusals.extend(rules::edge::check(domain, before, &after, part, &outside));
+    refusals.extend(rules::chains::check(before, &after, part));
     let changes: Vec<Change> = part
         .iter()
         .filter_map(|(index, given)| change(*index, given, before, &after))

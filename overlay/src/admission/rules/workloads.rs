@@ -1,8 +1,8 @@
 //! The rules for DNS settings, bindings and additional MAC addresses.
 
-use super::holders::AssignedAddress;
+use super::Check;
 use super::refusal::Rule;
-use super::rules::Check;
+use crate::admission::state::holders::AssignedAddress;
 use crate::object::kinds::services::RecordData;
 use crate::object::{EndpointSpec, NetworkSpec};
 use crate::types::address::router_mac;

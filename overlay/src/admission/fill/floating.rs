@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use membership::id::Label;
 
-use super::contents::Contents;
+use crate::admission::state::contents::Contents;
 use crate::object::{FloatingIPSpec, GatewaySpec, Object, Spec};
 use crate::types::hash::Hash;
 

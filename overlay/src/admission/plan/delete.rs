@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use membership::id::Label;
 
-use super::catalogue::{Catalogue, Contents};
 use super::order::FENCE;
-use super::refusal::listed;
+use crate::admission::rules::refusal::listed;
+use crate::admission::state::catalogue::{Catalogue, Contents};
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::DomainName;
 

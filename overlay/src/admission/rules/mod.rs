@@ -1,17 +1,29 @@
 //! Checks the given objects against the state that the apply would produce. An existing conflict between two stored
 //! objects blocks neither other changes nor reapplying those objects unchanged.
 
+mod addressing;
+mod affected;
+pub(super) mod chains;
+pub(super) mod edge;
+pub(super) mod edge_fault;
+mod evpn;
+pub mod privilege;
+pub mod quota;
+pub mod refusal;
+mod routing;
+mod workloads;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use membership::id::Label;
 
-use super::BODY_MAX;
-use super::catalogue::{Catalogue, Contents};
-use super::holders::{AssignedAddress, Holders};
-use super::lookup::Lookup;
-use super::refusal::{Refusal, Rule};
+use self::refusal::{Refusal, Rule};
+use crate::admission::BODY_MAX;
+use crate::admission::state::catalogue::{Catalogue, Contents};
+use crate::admission::state::holders::{AssignedAddress, Holders};
+use crate::admission::state::lookup::Lookup;
 use crate::object::domain::Encapsulation;
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, Kind, NetworkSpec, Object, Spec};
@@ -20,24 +32,24 @@ use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName, Vni}
 use crate::view::vni::Owners;
 
 /// Checking stops after this many refusals.
-pub(super) const REFUSALS_MAX: usize = 100;
+const REFUSALS_MAX: usize = 100;
 
 /// The inputs and collected refusals of one domain's check.
-pub(super) struct Check<'a> {
-    pub(super) domain: &'a DomainName,
-    pub(super) before: &'a Contents,
-    pub(super) after: &'a Contents,
+struct Check<'a> {
+    domain: &'a DomainName,
+    before: &'a Contents,
+    after: &'a Contents,
     /// Indexes of `after`.
-    pub(super) lookup: Rc<Lookup<'a>>,
+    lookup: Rc<Lookup<'a>>,
     /// The first given network with each explicit VNI, and its index.
     given_vnis: BTreeMap<Vni, (usize, &'a NetworkName)>,
     /// The faults that changes of networks cause in each stored router.
-    pub(super) router_faults: BTreeMap<&'a RouterName, Vec<String>>,
+    router_faults: BTreeMap<&'a RouterName, Vec<String>>,
     vnis: &'a Owners,
-    pub(super) catalogue: &'a Catalogue,
-    pub(super) holders: &'a Holders,
+    catalogue: &'a Catalogue,
+    holders: &'a Holders,
     /// The index of each given object.
-    pub(super) positions: BTreeMap<(Kind, &'a Label), usize>,
+    positions: BTreeMap<(Kind, &'a Label), usize>,
     refusals: Vec<Refusal>,
 }
 
@@ -109,12 +121,12 @@ pub(super) fn check(
 }
 
 impl Check<'_> {
-    pub(super) fn refuse(&mut self, index: usize, path: impl Into<String>, rule: Rule) {
+    fn refuse(&mut self, index: usize, path: impl Into<String>, rule: Rule) {
         self.refusals.push(Refusal::new(index, path, rule));
     }
 
     /// Whether the object at `index` is blamed for a conflict with `other`. Within one apply, the later object is.
-    pub(super) fn is_blamed(&self, index: usize, other: (Kind, &Label)) -> bool {
+    fn is_blamed(&self, index: usize, other: (Kind, &Label)) -> bool {
         self.positions.get(&other).is_none_or(|other| *other < index)
     }
 
@@ -207,7 +219,7 @@ impl Check<'_> {
     }
 
     /// The claimed addresses in a network, and the static ones of the endpoints that are not in this apply.
-    pub(super) fn addresses_in_use(&self, name: &NetworkName) -> Vec<(EndpointName, IpAddr)> {
+    fn addresses_in_use(&self, name: &NetworkName) -> Vec<(EndpointName, IpAddr)> {
         let is_given = |endpoint: &EndpointName| self.positions.contains_key(&(Kind::Endpoint, endpoint));
         let fixed = self.lookup.endpoints_of(name).iter().copied();
         let fixed = fixed.filter(|(endpoint, _)| !is_given(endpoint));
@@ -294,7 +306,7 @@ impl Check<'_> {
     }
 
     /// Another endpoint in the network that has the address, statically or by claim.
-    pub(super) fn holder(
+    fn holder(
         &self,
         index: usize,
         name: &EndpointName,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use membership::id::Label;
 use serde_json::{Value, json};
 
-use super::contents::Contents;
+use crate::admission::state::contents::Contents;
 use crate::object::definition::Definition as _;
 use crate::object::router::Target;
 use crate::object::{ChainSpec, EndpointSpec, Kind, SecurityPolicySpec, Spec};

@@ -1,9 +1,9 @@
 //! Checks a domain's size against its quota and the datapath's limits. A domain that is over a limit may make any
 //! change that does not add to the excess.
 
-use super::catalogue::Catalogue;
-use super::contents::Contents;
 use super::refusal::{Refusal, Rule};
+use crate::admission::state::catalogue::Catalogue;
+use crate::admission::state::contents::Contents;
 use crate::compile::ruleset::Size;
 use crate::object::policy::{self, Action, Traffic};
 use crate::object::{Kind, Object, Spec};
@@ -52,7 +52,7 @@ pub fn usage(contents: &Contents) -> [Usage; 5] {
 }
 
 /// Blames the last changed object of each kind that is over a limit.
-pub(super) fn check(
+pub(crate) fn check(
     before: &Contents,
     after: &Contents,
     part: &[(usize, &Object)],

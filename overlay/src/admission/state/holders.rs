@@ -11,16 +11,16 @@ use crate::types::name::{EndpointName, Mac, NetworkName};
 const INDEXED_FROM: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum AssignedAddress {
+pub(crate) enum AssignedAddress {
     Mac(Mac),
     Address(IpAddr),
 }
 
-pub(super) struct Holders(Option<BTreeSet<(AssignedAddress, Option<EndpointName>)>>);
+pub(crate) struct Holders(Option<BTreeSet<(AssignedAddress, Option<EndpointName>)>>);
 
 impl Holders {
     /// Builds an index if the number of `objects` to check justifies one.
-    pub(super) fn new(contents: &Contents, objects: usize) -> Self {
+    pub(crate) fn new(contents: &Contents, objects: usize) -> Self {
         Self((objects >= INDEXED_FROM).then(|| {
             contents
                 .endpoints
@@ -31,14 +31,14 @@ impl Holders {
     }
 
     /// Adds the values that were chosen for an endpoint.
-    pub(super) fn add(&mut self, name: &EndpointName, spec: &EndpointSpec) {
+    pub(crate) fn add(&mut self, name: &EndpointName, spec: &EndpointSpec) {
         if let Some(index) = &mut self.0 {
             index.extend(entries(name, spec));
         }
     }
 
     /// The endpoints of a network, other than `name`, that have the address, in name order.
-    pub(super) fn others<'a>(
+    pub(crate) fn others<'a>(
         &'a self,
         contents: &'a Contents,
         (name, network): (&'a EndpointName, &'a NetworkName),

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use membership::id::Label;
 
+use super::REFUSALS_MAX;
 use super::affected;
-use super::contents::Contents;
 use super::edge_fault::EdgeFault as Fault;
-use super::externals::Externals;
-use super::lookup::Lookup;
 use super::refusal::{Refusal, Rule};
-use super::rules::REFUSALS_MAX;
+use crate::admission::state::contents::Contents;
+use crate::admission::state::externals::Externals;
+use crate::admission::state::lookup::Lookup;
 use crate::object::gateway::GatewayMode;
 use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
 use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
@@ -25,16 +25,16 @@ use crate::view::fact::Binding;
 const PATH_MAX: usize = 1024;
 
 /// The node addresses and gateways of the whole cluster, which external addresses must not overlap.
-pub(super) struct Outside<'a> {
-    pub(super) nodes: &'a BTreeSet<IpAddr>,
+pub(crate) struct Outside<'a> {
+    pub(crate) nodes: &'a BTreeSet<IpAddr>,
     /// It has the stored gateways of the domain that is being checked.
-    pub(super) externals: &'a Externals,
+    pub(crate) externals: &'a Externals,
 }
 
 /// The error is a field's path and its fault.
 type Checked = Result<(), (&'static str, Fault)>;
 
-pub(super) fn check(
+pub(crate) fn check(
     domain: &DomainName,
     before: &Contents,
     after: &Contents,

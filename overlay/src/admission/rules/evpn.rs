@@ -1,7 +1,7 @@
 //! The rules for networks that use EVPN.
 
+use super::Check;
 use super::refusal::Rule;
-use super::rules::Check;
 use crate::object::{DomainSpec, NetworkSpec};
 
 const NEEDS_PLAIN_VXLAN: &str = "EVPN works neither with Geneve nor with `encryption: required`";

@@ -12,8 +12,9 @@ use membership::id::Label;
 use membership::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Key};
 use serde_json::json;
 
-use super::contents::Contents;
-use super::{Change, Outcome, selectors};
+use super::selectors;
+use crate::admission::state::contents::Contents;
+use crate::admission::{Change, Outcome};
 use crate::object::kinds::endpoint::Labels;
 pub use crate::object::policy::FENCE;
 use crate::object::{EndpointSpec, Kind, Spec};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::contents::Contents;
-use super::{Change, Outcome};
+use crate::admission::state::contents::Contents;
+use crate::admission::{Change, Outcome};
 use crate::object::kinds::policy::{Peer, Selector, SelectorIndex};
 use crate::object::{Object, Spec};
 

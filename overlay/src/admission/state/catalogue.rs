@@ -11,8 +11,8 @@ use membership::record::{Fact, Intent, Key};
 use membership::replica::Replica;
 use rpds::RedBlackTreeMapSync;
 
+pub use super::contents::Contents;
 use super::externals::Externals;
-pub use crate::admission::contents::Contents;
 use crate::object::age::acquired_at;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
@@ -25,7 +25,7 @@ use crate::view::vni::{Owner, Owners};
 pub struct Catalogue {
     domains: RedBlackTreeMapSync<DomainName, Contents>,
     vnis: Owners,
-    pub(super) externals: Externals,
+    pub(crate) externals: Externals,
     /// The cluster is too old for endpoints to share allowed addresses.
     pub exclusive_sources: bool,
     /// The cluster is too old for overlapping subnets in a domain, and for allowed prefixes around a router address.

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use super::Check;
 use super::refusal::Rule;
-use super::rules::Check;
 use crate::object::{NetworkSpec, SpecError};
 use crate::types::name::NetworkName;
 use crate::types::subnet::unusable_address;

@@ -1,8 +1,8 @@
 //! Admission rules for routers and allowed addresses.
 
-use super::catalogue::Contents;
+use super::Check;
 use super::refusal::Rule;
-use super::rules::Check;
+use crate::admission::state::catalogue::Contents;
 use crate::object::kinds::endpoint::Source;
 use crate::object::kinds::router::Target;
 use crate::object::{EndpointSpec, Kind, NetworkSpec, RouterSpec};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use membership::id::Label;
 
-use super::contents::Contents;
-use super::{Change, Outcome};
+use crate::admission::state::contents::Contents;
+use crate::admission::{Change, Outcome};
 use crate::object::chain::{ChainDirection, ChainSpec, STEPS_MAX};
 use crate::object::kinds::policy::SelectorIndex;
 use crate::object::{Kind, Spec};
@@ -131,9 +131,9 @@ fn taken_ports(before: &Contents, known: &BTreeSet<Label>, chain: &ChainSpec) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::admit;
-    use super::super::catalogue::Catalogue;
-    use super::super::tests::{RED, apply, objects};
+    use crate::admission::admit;
+    use crate::admission::catalogue::Catalogue;
+    use crate::admission::tests::{RED, apply, objects};
 
     fn chain(name: &str, step: &str, count: usize) -> String {
         format!(

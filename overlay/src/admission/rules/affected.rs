@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use membership::id::Label;
 
-use super::contents::Contents;
+use crate::admission::state::contents::Contents;
 use crate::object::{Kind, LoadBalancerSpec, Object};
 
 /// Those that are in `part`, or share an address or a node port with one of its objects, before or after the apply.

@@ -1,5 +1,7 @@
 //! Computes a domain's objects after an apply. The given objects replace the stored ones. An omitted VNI, MAC address or
-//! owner keeps its stored value. If there is none and allocation fails, [`super::rules`] reports the unset field.
+//! owner keeps its stored value. If there is none and allocation fails, [`crate::admission::rules`] reports the unset field.
+
+mod floating;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,9 +9,9 @@ use std::net::IpAddr;
 use membership::hlc::Stamp;
 use membership::id::Label;
 
-use super::catalogue::Contents;
-use super::holders::{AssignedAddress, Holders};
-use super::{floating, reserve_vni};
+use crate::admission::reserve_vni;
+use crate::admission::state::catalogue::Contents;
+use crate::admission::state::holders::{AssignedAddress, Holders};
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;

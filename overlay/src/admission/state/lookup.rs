@@ -13,7 +13,7 @@ use crate::types::subnet::Subnet;
 
 type ByNetwork<'a, T> = OnceCell<BTreeMap<&'a NetworkName, Vec<T>>>;
 
-pub(super) struct Lookup<'a> {
+pub(crate) struct Lookup<'a> {
     contents: &'a Contents,
     /// Each subnet's network, and its position there.
     subnets: OnceCell<PrefixIndex<(&'a NetworkName, usize)>>,
@@ -22,7 +22,7 @@ pub(super) struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    pub(super) fn new(contents: &'a Contents) -> Self {
+    pub(crate) fn new(contents: &'a Contents) -> Self {
         Self {
             contents,
             subnets: OnceCell::new(),
@@ -32,7 +32,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// The subnets that overlap a prefix or contain an address, each with its network.
-    pub(super) fn subnets(&self, prefix: impl Into<IpNet>) -> impl Iterator<Item = (&'a NetworkName, Subnet)> {
+    pub(crate) fn subnets(&self, prefix: impl Into<IpNet>) -> impl Iterator<Item = (&'a NetworkName, Subnet)> {
         let networks = &self.contents.networks;
         let index = self.subnets.get_or_init(|| {
             let subnets = networks.iter().flat_map(|(name, (spec, _))| {
@@ -45,7 +45,7 @@ impl<'a> Lookup<'a> {
         found.map(move |(_, &(name, position))| (name, networks[name].0.subnets[position]))
     }
 
-    pub(super) fn endpoints_of(&self, network: &NetworkName) -> &[(&'a EndpointName, &'a EndpointSpec)] {
+    pub(crate) fn endpoints_of(&self, network: &NetworkName) -> &[(&'a EndpointName, &'a EndpointSpec)] {
         let all = self.contents.endpoints.iter().map(|it| (&it.1.network, it));
         self.endpoints
             .get_or_init(|| group(all))
@@ -54,7 +54,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// The routers that list a network. There is more than one only after concurrent writes.
-    pub(super) fn routers_of(&self, network: &NetworkName) -> &[(&'a RouterName, &'a RouterSpec)] {
+    pub(crate) fn routers_of(&self, network: &NetworkName) -> &[(&'a RouterName, &'a RouterSpec)] {
         let routers = self.contents.routers.iter();
         let all = routers.flat_map(|it| it.1.networks.iter().map(move |network| (network, it)));
         self.routers
@@ -64,7 +64,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-pub(super) fn group<K: Ord, T>(entries: impl Iterator<Item = (K, T)>) -> BTreeMap<K, Vec<T>> {
+pub(crate) fn group<K: Ord, T>(entries: impl Iterator<Item = (K, T)>) -> BTreeMap<K, Vec<T>> {
     let mut groups = BTreeMap::<K, Vec<T>>::new();
     entries.for_each(|(key, value)| groups.entry(key).or_default().push(value));
     groups

@@ -8,14 +8,14 @@ use crate::types::name::DomainName;
 use crate::types::prefix_index::PrefixIndex;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Externals {
+pub(crate) struct Externals {
     next_hops: PrefixIndex<(DomainName, Label)>,
     prefixes: PrefixIndex<(DomainName, Label)>,
 }
 
 impl Externals {
     /// Adds or removes a gateway.
-    pub(super) fn set(&mut self, domain: &DomainName, name: &Label, spec: &GatewaySpec, present: bool) {
+    pub(crate) fn set(&mut self, domain: &DomainName, name: &Label, spec: &GatewaySpec, present: bool) {
         for hop in spec.next_hops.iter() {
             self.next_hops
                 .set((*hop).into(), (domain.clone(), name.clone()), present);
@@ -26,7 +26,7 @@ impl Externals {
     }
 
     /// Describes what a prefix of the gateway `own` overlaps.
-    pub(super) fn clash(&self, own: (&DomainName, &Label), prefix: IpNet) -> Option<String> {
+    pub(crate) fn clash(&self, own: (&DomainName, &Label), prefix: IpNet) -> Option<String> {
         if let Some((hop, (domain, name))) = self.next_hops.overlapping(prefix).next() {
             return Some(format!("the next hop {} of Gateway {domain}/{name}", hop.addr()));
         }

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use membership::id::Label;
 use membership::record::BATCH_RECORDS_MAX;
 
-use super::BODY_MAX;
 use super::chains::ChainFault;
 use super::edge_fault::EdgeFault;
+use crate::admission::BODY_MAX;
 use crate::compile::ruleset::Size;
 use crate::forwarding::{GROUPS_MAX, RULES_MAX};
 use crate::object::Kind;
@@ -32,7 +32,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    pub(super) fn new(index: usize, path: impl Into<String>, rule: Rule) -> Self {
+    pub(crate) fn new(index: usize, path: impl Into<String>, rule: Rule) -> Self {
         Self {
             index,
             path: path.into(),
@@ -237,7 +237,7 @@ pub enum Rule {
 }
 
 /// Joins names for a message, summarizing those beyond `NAMED_MAX` as a count.
-pub(super) fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
+pub(crate) fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
     let count = names.len();
     let mut shown: Vec<String> = names.take(NAMED_MAX).collect();
     if count > NAMED_MAX {

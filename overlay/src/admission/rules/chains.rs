@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use membership::id::Label;
 
-use super::contents::Contents;
-use super::lookup::group;
 use super::refusal::{Refusal, Rule};
+use crate::admission::state::contents::Contents;
+use crate::admission::state::lookup::group;
 use crate::function::{Capability, Config, ConfigError, Signer};
 use crate::object::chain::{ChainStep, FunctionName};
 use crate::object::{FunctionSpec, Object, Spec};
@@ -30,7 +30,7 @@ pub enum ChainFault {
     Breaks(Label, Box<Self>),
 }
 
-pub(super) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object)]) -> Vec<Refusal> {
+pub(crate) fn check(before: &Contents, after: &Contents, part: &[(usize, &Object)]) -> Vec<Refusal> {
     let steps = after
         .chains
         .iter()
