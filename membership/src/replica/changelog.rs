@@ -35,12 +35,12 @@ impl Changelog {
         }
     }
 
-    /// The keys logged after position `moment`. `None` if the log has discarded some of them, or has not reached that
+    /// The wanted keys logged after `position`. `None` if the log has discarded some of them, or has not reached that
     /// position.
-    pub(crate) fn since(&self, moment: u64) -> Option<BTreeSet<Key>> {
-        let ago = usize::try_from(self.position.checked_sub(moment)?).ok()?;
+    pub(crate) fn since(&self, position: u64, is_wanted: impl Fn(&Key) -> bool) -> Option<BTreeSet<Key>> {
+        let ago = usize::try_from(self.position.checked_sub(position)?).ok()?;
         let known = self.keys.len().checked_sub(ago)?;
-        Some(self.keys.iter().skip(known).cloned().collect())
+        Some(self.keys.range(known..).filter(|key| is_wanted(key)).cloned().collect())
     }
 }
 
@@ -52,17 +52,17 @@ mod tests {
     fn changelog_returns_changed_keys_until_it_discards_them() {
         let key = |n: usize| Key::new("Endpoint", &format!("e{n}"));
         let mut touched = Changelog::default();
-        assert_eq!(touched.since(0), Some(BTreeSet::new()));
+        assert_eq!(touched.since(0, |_| true), Some(BTreeSet::new()));
         touched.record([key(1), key(2), key(1)].iter());
         assert_eq!(touched.position(), 3);
-        assert_eq!(touched.since(0), Some([key(1), key(2)].into()));
-        assert_eq!(touched.since(2), Some([key(1)].into()));
-        assert_eq!(touched.since(3), Some(BTreeSet::new()));
-        assert_eq!(touched.since(4), None, "the position is in the future");
+        assert_eq!(touched.since(0, |_| true), Some([key(1), key(2)].into()));
+        assert_eq!(touched.since(2, |_| true), Some([key(1)].into()));
+        assert_eq!(touched.since(3, |_| true), Some(BTreeSet::new()));
+        assert_eq!(touched.since(4, |_| true), None, "the position is in the future");
         let many: Vec<Key> = (0..CAPACITY).map(key).collect();
         touched.record(many.iter());
-        assert_eq!(touched.since(2), None, "one change was discarded");
-        assert_eq!(touched.since(3).map(|keys| keys.len()), Some(CAPACITY));
+        assert_eq!(touched.since(2, |_| true), None, "one change was discarded");
+        assert_eq!(touched.since(3, |_| true).map(|keys| keys.len()), Some(CAPACITY));
         assert_eq!(touched.keys.len(), CAPACITY);
     }
 }

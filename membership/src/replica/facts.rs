@@ -210,12 +210,6 @@ pub(crate) fn sum<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>) -> Digest {
 }
 
 impl OriginFacts {
-    /// Combines a node's signed summary of its facts with those facts. The caller must ensure that they match.
-    pub(crate) fn new(head: Signed<Head>, current: BTreeMap<Key, Signed<Fact>>) -> Self {
-        let bytes = current.values().map(|fact| fact.raw().len()).sum();
-        Self { head, current, bytes }
-    }
-
     /// Applies `change` to a node's stored facts, `held`, and returns the result.
     pub(crate) fn apply(held: Option<Self>, change: &FactChange) -> Self {
         let bytes = Self::bytes_after(held.as_ref(), change);

@@ -200,10 +200,13 @@ impl Replica {
 
     /// All nodes' facts in `scope`, ordered by publishing node and then by key. Excludes withdrawn facts.
     pub fn facts(&self, scope: &Scope) -> impl Iterator<Item = &Fact> {
-        self.heads(scope)
-            .flat_map(|held| held.current.values())
-            .map(Signed::value)
-            .filter(|fact| fact.body.is_some())
+        self.signed_facts(scope).map(Signed::value)
+    }
+
+    /// Like [`Self::facts`], in a form that is cheap to clone.
+    pub fn signed_facts(&self, scope: &Scope) -> impl Iterator<Item = &Signed<Fact>> {
+        let facts = self.heads(scope).flat_map(|held| held.current.values());
+        facts.filter(|fact| fact.value().body.is_some())
     }
 
     /// The fact that the node `origin` publishes under `key`. `None` if there is none, or it was withdrawn.
@@ -225,8 +228,13 @@ impl Replica {
     /// The fact that each node publishes under `key`, excluding withdrawn ones. The cost is linear in the number of
     /// nodes.
     pub fn facts_with_key(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Fact> {
+        self.signed_facts_with_key(scope, key).map(Signed::value)
+    }
+
+    /// Like [`Self::facts_with_key`], in a form that is cheap to clone.
+    pub fn signed_facts_with_key(&self, scope: &Scope, key: &Key) -> impl Iterator<Item = &Signed<Fact>> {
         let facts = self.heads(scope).filter_map(|held| held.current.get(key));
-        facts.map(Signed::value).filter(|fact| fact.body.is_some())
+        facts.filter(|fact| fact.value().body.is_some())
     }
 
     /// The node that most recently published or withdrew a fact under `key`. A withdrawal counts until it is
@@ -271,8 +279,18 @@ impl Replica {
     /// the changelog does not reach back that far.
     #[must_use]
     pub fn changed_since(&self, scope: &Scope, since: u64) -> Option<BTreeSet<Key>> {
+        self.changed_matching(scope, since, |_| true)
+    }
+
+    /// Like [`Self::changed_since`], but only the wanted keys.
+    pub fn changed_matching(
+        &self,
+        scope: &Scope,
+        since: u64,
+        is_wanted: impl Fn(&Key) -> bool,
+    ) -> Option<BTreeSet<Key>> {
         match self.scopes.get(scope) {
-            Some(state) => state.changelog.since(since),
+            Some(state) => state.changelog.since(since, is_wanted),
             None => (since == 0).then(BTreeSet::new),
         }
     }

@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use super::ca::renewal;
 use super::cluster::{reconfigure, removal};
+use super::inbox::Inbox;
 use super::records::{clocks, releasing, writing};
 use super::shared::state::{Command, State};
 use crate::id::Scope;
@@ -31,6 +32,7 @@ pub(super) struct Engine {
     mesh: Mesh,
     gossip: Gossip,
     watch: LivenessTracker,
+    inbox: Inbox,
     started: Instant,
     /// Tasks that republish this node's own facts after peers returned them.
     reclaims: TaskTracker,
@@ -50,6 +52,7 @@ impl Engine {
             mesh,
             gossip,
             watch: LivenessTracker::default(),
+            inbox: Inbox::default(),
             started,
             reclaims: TaskTracker::new(),
             confirms: TaskTracker::new(),
@@ -69,6 +72,7 @@ impl Engine {
         let _ended = stop.clone().drop_guard();
         let mesh_failed = self.mesh.failed();
         loop {
+            let has_room = self.inbox.has_room();
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = mesh_failed.cancelled() => return,
@@ -80,7 +84,10 @@ impl Engine {
                     self.update_liveness();
                 }
                 Some(command) = commands.recv() => self.command(command).await,
-                Some(event) = events.recv() => self.mesh_event(event).await,
+                Some(event) = events.recv(), if has_room => self.mesh_event(event).await,
+                Some((queued, verified)) = self.inbox.next(&self.state) => {
+                    self.handle(Event::VerifiedFrame(queued.from, queued.frame, verified)).await;
+                }
             }
         }
     }
@@ -142,7 +149,11 @@ impl Engine {
                 self.handle(Event::PeerDown(peer)).await;
                 self.update_liveness();
             }
-            mesh::Event::Frame(peer, frame) => self.handle(Event::Frame(peer, frame)).await,
+            mesh::Event::Frame(peer, frame) => {
+                if let Some(frame) = self.inbox.admit(peer, frame) {
+                    self.handle(Event::Frame(peer, frame)).await;
+                }
+            }
         }
     }
 

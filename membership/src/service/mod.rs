@@ -8,6 +8,7 @@ pub(crate) mod ca;
 pub(crate) mod cluster;
 mod engine;
 mod handlers;
+mod inbox;
 mod network_runtime;
 mod offline;
 pub(crate) mod records;

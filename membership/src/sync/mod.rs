@@ -4,7 +4,7 @@
 mod bootstrap;
 mod gc;
 mod negotiation;
-mod push;
+pub(crate) mod push;
 mod quota;
 mod receive;
 mod recovery;
@@ -16,14 +16,17 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use quota::{PULLED_BYTES_PER_SECOND, PULLS_PER_SECOND, PUSHED_BYTES_PER_SECOND, PUSHES_PER_SECOND};
 use rand::RngCore;
 
 use self::bootstrap::ParallelPull;
+pub use self::gc::Tombstones;
 use self::gc::{Divergence, Shadow};
 use self::negotiation::WireNegotiation;
 use self::quota::{Delivery, ResponseLimiter, WriteLimiter};
 use self::recovery::LostFacts;
 use self::repair::Peer;
+pub use crate::compat::sync::*;
 use crate::consensus::config_change::Removal;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch};
@@ -31,14 +34,9 @@ use crate::record::keyring::{Certify, certified_key};
 use crate::record::signed::{Raw, Signed};
 use crate::record::{Body, Digest, Intent};
 use crate::replica::{Change, Removed, Replaced, Replica};
-use crate::wire::{self, Message};
-
-pub use self::gc::Tombstones;
-pub use quota::{PULLED_BYTES_PER_SECOND, PULLS_PER_SECOND, PUSHED_BYTES_PER_SECOND, PUSHES_PER_SECOND};
-
-pub use crate::compat::sync::*;
 pub use crate::replica::{FACT_BYTES_MAX, FACTS_MAX, SIBLINGS_MAX, VERSION_BYTES_MAX, VERSIONS_MAX};
 pub use crate::wire::FRAME_MAX;
+use crate::wire::{self, Message};
 
 /// Maximum record bytes per pull response. A single fact set or object that is larger is sent alone.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -55,6 +53,8 @@ pub enum Event {
     PeerDown(NodeId),
     /// A frame arrived from a peer.
     Frame(NodeId, Bytes),
+    /// The same, after the signatures of these object versions in it were found valid.
+    VerifiedFrame(NodeId, Bytes, BTreeSet<Digest>),
     /// A local batch was synced to disk.
     LocalBatch(Batch),
     /// An external store holds these object versions.
@@ -202,6 +202,8 @@ pub struct Replicator {
     next_id: u64,
     /// Invalidated versions that were already received.
     invalidated_seen: BTreeSet<Digest>,
+    /// The versions in the current frame whose signatures need no check.
+    verified: BTreeSet<Digest>,
     changed: BTreeSet<Scope>,
     effects: Vec<Effect>,
 }
@@ -252,6 +254,7 @@ impl Replicator {
             lost_facts: LostFacts::default(),
             next_id: 0,
             invalidated_seen: BTreeSet::new(),
+            verified: BTreeSet::new(),
             changed: BTreeSet::new(),
             effects: Vec::new(),
         };
@@ -298,6 +301,11 @@ impl Replicator {
             Event::PeerUp(peer) => self.peer_up(peer, now),
             Event::PeerDown(peer) => self.peer_down(peer, now),
             Event::Frame(from, frame) => self.on_frame(from, frame, now, rng),
+            Event::VerifiedFrame(from, frame, verified) => {
+                self.verified = verified;
+                self.on_frame(from, frame, now, rng);
+                self.verified.clear();
+            }
             Event::LocalBatch(batch) => self.on_local_batch(&batch, rng),
             Event::Stored(scope, versions) => {
                 self.receive_intents(self.me, &scope, versions, (Delivery::Pulled, now));

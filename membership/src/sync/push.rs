@@ -121,7 +121,7 @@ impl Replicator {
     }
 }
 
-fn scope_of(facts: &RawFacts) -> Option<Scope> {
+pub(crate) fn scope_of(facts: &RawFacts) -> Option<Scope> {
     Signed::<Head>::decode_unverified(facts.head.clone())
         .ok()
         .map(|head| head.value().scope.clone())

@@ -240,7 +240,11 @@ impl Replicator {
         if versions.is_empty() {
             return MergeOutcome::Unchanged;
         }
-        let batch = match IntentBatch::check(scope.clone(), versions, self.replica.keyring()) {
+        let checked = match versions.iter().all(|version| self.verified.contains(&version.digest())) {
+            true => IntentBatch::new(scope.clone(), versions),
+            false => IntentBatch::check(scope.clone(), versions, self.replica.keyring()),
+        };
+        let batch = match checked {
             Ok(batch) => batch,
             Err(error) => return self.refuse(from, &error),
         };

@@ -11,19 +11,30 @@ use crate::record::batch::{Batch, FactBatch, IntentBatch};
 use crate::record::hlc::Stamp;
 use crate::record::signed::{Signed, Signer};
 use crate::record::{Dot, Intent, Key};
-use crate::replica::facts::{BatchVerdict, OriginFacts, judge};
+use crate::replica::facts::{BatchVerdict, FactChange, OriginFacts, judge};
 use crate::replica::{Change, Replica};
 
 /// A group of this node's write batches that go to disk in one transaction. They must be merged into the replica in the
 /// order of their creation. If the transaction fails, the group is discarded and the next starts from the same state.
 #[derive(Debug, Default)]
 pub struct GroupCommit {
-    pending_facts: BTreeMap<Scope, OriginFacts>,
+    pending_facts: BTreeMap<Scope, PendingFacts>,
     written_objects: BTreeSet<(Scope, Key)>,
     /// The highest write counter that the group's object writes have used.
     counter: u64,
     versions: usize,
     version_bytes: usize,
+}
+
+/// The group's writes to this node's facts in one scope. The facts are copied only if it has several.
+#[derive(Debug, Default)]
+struct PendingFacts {
+    /// The facts before `last`, unless they are the replica's.
+    copy: Option<OriginFacts>,
+    last: Option<FactChange>,
+    /// The number and size of the facts after all writes.
+    count: usize,
+    bytes: usize,
 }
 
 impl GroupCommit {
@@ -52,32 +63,41 @@ impl GroupCommit {
         stamp: Stamp,
     ) -> Result<Authored, AuthorError> {
         check_keys(&writes)?;
+        let stored = replica.origin(scope, signer.id());
+        if let Some(pending) = self.pending_facts.get_mut(scope)
+            && let Some(last) = pending.last.take()
+        {
+            pending.copy = Some(OriginFacts::apply(
+                pending.copy.take().or_else(|| stored.cloned()),
+                &last,
+            ));
+        }
         let held = self
             .pending_facts
             .get(scope)
-            .or_else(|| replica.origin(scope, signer.id()));
+            .map_or(stored, |pending| pending.copy.as_ref());
         let mut chain = FactChainBuilder::after(signer, scope, held);
         let first = chain.head.seq.saturating_add(1);
         // Keep timestamps increasing even if the clock went back across a restart.
-        let last = chain.current.values().map(|fact| fact.value().stamp).max();
+        let last = chain.current.iter().map(|fact| fact.value().stamp).max();
         let stamp = last.filter(|last| *last >= stamp).map_or(stamp, Stamp::next);
         for Write { key, body } in writes {
             chain.append(key, body, stamp)?;
         }
         chain.drop_withdrawal_markers(first);
         check_size(chain.facts.iter().map(|fact| fact.raw().len()).sum())?;
-        let bytes = chain.current.values().map(|fact| fact.raw().len()).sum::<usize>();
+        let (count, bytes) = (chain.current.len(), chain.bytes());
         let (more, more_bytes) = self.growth_in_other_scopes(replica, signer.id(), scope);
-        if !replica.quota_allows_facts(signer.id(), scope, chain.current.len() + more, bytes + more_bytes) {
+        if !replica.quota_allows_facts(signer.id(), scope, count + more, bytes + more_bytes) {
             return Err(AuthorError::FullOfFacts);
         }
         let batch = chain.finish()?;
         let change = plan_change(held, &batch)?;
-        let pending = OriginFacts::new(batch.head().clone(), chain.current);
-        self.pending_facts.insert(scope.clone(), pending);
+        let pending = self.pending_facts.entry(scope.clone()).or_default();
+        (pending.last, pending.count, pending.bytes) = (Some(change.clone()), count, bytes);
         Ok(Authored {
             batch: Batch::Facts(batch),
-            change,
+            change: Change::Facts(change),
             dots: Vec::new(),
         })
     }
@@ -89,8 +109,8 @@ impl GroupCommit {
             let held = replica.origin(of, node);
             let (before, bytes_before) = held.map_or((0, 0), |held| (held.current.len(), held.bytes()));
             (
-                facts + pending.current.len().saturating_sub(before),
-                bytes + pending.bytes().saturating_sub(bytes_before),
+                facts + pending.count.saturating_sub(before),
+                bytes + pending.bytes.saturating_sub(bytes_before),
             )
         })
     }
@@ -106,11 +126,24 @@ impl GroupCommit {
         writes: Vec<Write>,
         stamp: Stamp,
     ) -> Result<Authored, AuthorError> {
+        let draft = self.draft(replica, signer.id(), scope, author, writes, stamp)?;
+        self.add(replica, draft.sign(signer)?)
+    }
+
+    /// The first step of [`Self::intents`]. Nothing else may join the group until the signed draft is added.
+    pub(crate) fn draft(
+        &self,
+        replica: &Replica,
+        writer: NodeId,
+        scope: &Scope,
+        author: &str,
+        writes: Vec<Write>,
+        stamp: Stamp,
+    ) -> Result<Draft, AuthorError> {
         check_keys(&writes)?;
         if writes.iter().any(|write| self.has_written(scope, &write.key)) {
             return Err(AuthorError::Behind);
         }
-        let writer = signer.id();
         let last = last_counter(replica, scope, writer, stamp);
         let mut counter = last.max(stamp.millis).max(self.counter);
         let mut versions = Vec::new();
@@ -126,10 +159,19 @@ impl GroupCommit {
                 key: key.clone(),
                 body,
             };
-            versions.push(Signed::sign(intent, signer).map_err(|error| AuthorError::Record(key, error))?);
+            versions.push(intent);
         }
+        Ok(Draft {
+            scope: scope.clone(),
+            versions,
+        })
+    }
+
+    pub(crate) fn add(&mut self, replica: &Replica, signed: IntentBatch) -> Result<Authored, AuthorError> {
+        let (scope, versions) = (&signed.scope().clone(), signed.versions());
+        let last = versions.iter().map(|version| version.value().dot).max();
+        let Dot { writer, counter } = last.ok_or(AuthorError::Empty)?;
         let bytes = versions.iter().map(|version| version.raw().len()).sum::<usize>();
-        check_size(bytes)?;
         let (all, all_bytes) = (self.versions + versions.len(), self.version_bytes + bytes);
         let adds = versions.iter().any(|version| version.value().body.is_some());
         if adds && !replica.quota_allows_versions(writer, all, all_bytes) {
@@ -142,7 +184,7 @@ impl GroupCommit {
             .iter()
             .map(|version| (version.value().key.clone(), version.value().dot))
             .collect();
-        let batch = Batch::Intents(IntentBatch::new(scope.clone(), versions)?);
+        let batch = Batch::Intents(signed);
         let change = change(replica, &batch)?;
         (self.counter, self.versions, self.version_bytes) = (counter, all, all_bytes);
         self.written_objects
@@ -151,10 +193,28 @@ impl GroupCommit {
     }
 }
 
+/// Object versions that lack only their signatures. Signing takes long, and needs no access to the replica.
+pub(crate) struct Draft {
+    scope: Scope,
+    versions: Vec<Intent>,
+}
+
+impl Draft {
+    pub(crate) fn sign(self, signer: &dyn Signer) -> Result<IntentBatch, AuthorError> {
+        let mut versions = Vec::new();
+        for intent in self.versions {
+            let key = intent.key.clone();
+            versions.push(Signed::sign(intent, signer).map_err(|error| AuthorError::Record(key, error))?);
+        }
+        check_size(versions.iter().map(|version| version.raw().len()).sum())?;
+        Ok(IntentBatch::new(self.scope, versions)?)
+    }
+}
+
 /// The change that `batch` makes to `held`, which is this node's facts after the earlier batches of the same commit.
-fn plan_change(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<Change, AuthorError> {
+fn plan_change(held: Option<&OriginFacts>, batch: &FactBatch) -> Result<FactChange, AuthorError> {
     match judge(held, batch) {
-        BatchVerdict::Applies(change) => Ok(Change::Facts(change)),
+        BatchVerdict::Applies(change) => Ok(change),
         BatchVerdict::Stale | BatchVerdict::Gap => Err(AuthorError::Behind),
     }
 }

@@ -7,16 +7,15 @@ mod group_commit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::group_commit::GroupCommit;
 use super::facts::{OriginFacts, missing, rank, sum, withdrawn_below_floor};
 use super::{Change, FACT_BYTES_MAX, FACTS_MAX, Replica, Siblings, VERSION_BYTES_MAX, VERSIONS_MAX, gc, hosted};
+pub use crate::compat::replica_writer::*;
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, BatchError, FactBatch};
 use crate::record::hlc::Stamp;
 use crate::record::signed::{Signed, SignedError, Signer};
 use crate::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Digest, Dot, Fact, Head, Intent, Key, VersionVector};
-
-pub use self::group_commit::GroupCommit;
-pub use crate::compat::replica_writer::*;
 
 /// A request to set or remove one fact or object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -196,7 +195,8 @@ fn fork_order(fact: &Signed<Fact>) -> impl Ord {
 struct FactChainBuilder<'a> {
     signer: &'a dyn Signer,
     head: Head,
-    current: BTreeMap<Key, Signed<Fact>>,
+    /// The newest fact under each key, sorted by key.
+    current: Vec<Signed<Fact>>,
     facts: Vec<Signed<Fact>>,
 }
 
@@ -216,7 +216,7 @@ impl<'a> FactChainBuilder<'a> {
         Self {
             signer,
             head,
-            current: BTreeMap::new(),
+            current: Vec::new(),
             facts: Vec::new(),
         }
     }
@@ -227,7 +227,7 @@ impl<'a> FactChainBuilder<'a> {
             Some(held) => Self {
                 signer,
                 head: held.head.value().clone(),
-                current: held.current.clone(),
+                current: held.current.values().cloned().collect(),
                 facts: Vec::new(),
             },
             None => Self::empty(signer, scope.clone(), 1),
@@ -256,7 +256,10 @@ impl<'a> FactChainBuilder<'a> {
         };
         let fact = Signed::sign(fact, self.signer).map_err(|error| AuthorError::Record(key.clone(), error))?;
         (self.head.seq, self.head.chain) = (seq, fact.digest());
-        self.current.insert(key, fact.clone());
+        match self.current.binary_search_by(|held| held.value().key.cmp(&key)) {
+            Ok(index) => self.current[index] = fact.clone(),
+            Err(index) => self.current.insert(index, fact.clone()),
+        }
         self.facts.push(fact);
         Ok(())
     }
@@ -264,21 +267,25 @@ impl<'a> FactChainBuilder<'a> {
     /// Garbage-collects the markers of withdrawn facts once enough have accumulated. Drops those with a sequence number
     /// below `first`, and publishes that number as `floor` so that peers drop them too.
     fn drop_withdrawal_markers(&mut self, first: u64) {
-        let withdrawn = self.current.values().filter(|fact| fact.value().body.is_none()).count();
+        let withdrawn = self.current.iter().filter(|fact| fact.value().body.is_none()).count();
         if withdrawn > WITHDRAWAL_MARKERS_KEPT && withdrawn > self.current.len() / 2 {
             self.head.floor = first;
             self.current
-                .retain(|_, fact| fact.value().body.is_some() || fact.value().seq >= first);
+                .retain(|fact| fact.value().body.is_some() || fact.value().seq >= first);
         }
     }
 
+    fn bytes(&self) -> usize {
+        self.current.iter().map(|fact| fact.raw().len()).sum()
+    }
+
     fn finish(&mut self) -> Result<FactBatch, AuthorError> {
-        let bytes: usize = self.current.values().map(|fact| fact.raw().len()).sum();
+        let bytes = self.bytes();
         if bytes > SET_BYTES_MAX {
             return Err(AuthorError::Full(bytes));
         }
         self.head.count = u64::try_from(self.current.len()).unwrap_or(u64::MAX);
-        self.head.set = sum(self.current.values());
+        self.head.set = sum(self.current.iter());
         let head = Signed::sign(self.head.clone(), self.signer).map_err(BatchError::from)?;
         Ok(FactBatch::new(head, std::mem::take(&mut self.facts))?)
     }

@@ -118,9 +118,12 @@ impl Membership {
         let state = &self.0.state;
         wait_until_writable(state).await?;
         let writes = Vec::from_iter(writes.into_iter().map(|IntentWrite { key, body }| Write { key, body }));
-        let core = state.core();
+        let (core, mut commit) = (state.core(), GroupCommit::default());
         prepare_objects(state, core.replica(), scope, &writes, preconditions)?;
-        let made = writer::intents(core.replica(), &state.key, scope, author, writes, state.stamp());
+        let draft = commit.draft(core.replica(), state.id(), scope, author, writes, state.stamp());
+        drop(core);
+        let signed = draft.and_then(|draft| draft.sign(&state.key));
+        let made = signed.and_then(|batch| commit.add(state.core().replica(), batch));
         match made.map_err(|error| to_write_error(&error))?.batch {
             Batch::Intents(batch) => Ok(batch),
             Batch::Facts(_) => unreachable!("objects were written"),
@@ -393,8 +396,11 @@ impl WriteOp {
                 precondition: preconditions,
             } => {
                 prepare_objects(state, replica, scope, writes, preconditions)?;
-                commit
-                    .intents(replica, &state.key, scope, author, writes.clone(), state.stamp())
+                let draft = commit.draft(replica, state.id(), scope, author, writes.clone(), state.stamp());
+                drop(core);
+                let signed = draft.and_then(|draft| draft.sign(&state.key));
+                signed
+                    .and_then(|batch| commit.add(state.core().replica(), batch))
                     .map(Some)
             }
             Self::Hosted {
