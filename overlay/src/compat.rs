@@ -111,13 +111,28 @@ pub(crate) mod view {
     pub type SeenRouter = crate::view::RouterView;
 }
 
+#[expect(deprecated, reason = "one alias calls another")]
 impl Catalogue {
+    #[deprecated = "use `refresh`, which also reads address claims"]
+    #[must_use]
+    pub fn update(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
+        if touched
+            .iter()
+            .any(|key| crate::view::fact::FactKind::AddressClaim.matches(key))
+        {
+            return false;
+        }
+        let scope = membership::id::Scope::Domain(domain.clone());
+        self.refresh(domain, &(replica, &scope), touched, &|_| None);
+        true
+    }
+
     #[deprecated = "renamed to `add_claims`"]
     pub fn claim(&mut self, domain: &DomainName, facts: &[&Fact], verify: &dyn Fn(&Claim) -> Option<u64>) {
         self.add_claims(domain, facts, verify)
     }
 
-    #[deprecated = "renamed to `update`"]
+    #[deprecated = "use `refresh`"]
     pub fn follow(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
         self.update(replica, domain, touched)
     }

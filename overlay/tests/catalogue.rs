@@ -115,7 +115,6 @@ proptest! {
         let mut replica = Replica::default();
         replica.add_key(&key.public());
         let (mut catalogue, mut moments) = (Catalogue::default(), BTreeMap::new());
-        let mut followed = 0;
         for (millis, step) in (1..).zip(&steps) {
             write(&mut replica, &key, step, millis);
             for (domain, name) in DOMAINS.iter().enumerate() {
@@ -125,15 +124,9 @@ proptest! {
                 }
                 let since = moments.insert(domain, replica.changelog_position(&scope)).unwrap_or_default();
                 let touched = replica.changed_since(&scope, since).unwrap();
-                if catalogue.update(&replica, &name, &touched) {
-                    followed += 1;
-                } else {
-                    catalogue.read(&replica, &name, &|_| None);
-                }
+                catalogue.refresh(&name, &(&replica, &scope), &touched, &|_| None);
             }
             prop_assert_eq!(&catalogue, &Catalogue::from_replica(&replica, &|_| None), "after {:?}", step);
         }
-        let objects = steps.iter().filter(|step| !matches!(step, Step::Fact(..))).count();
-        prop_assert!(followed >= objects);
     }
 }

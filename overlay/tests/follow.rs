@@ -309,6 +309,7 @@ fn compare_compilers(host: NodeId, steps: &[Step]) -> Result<(usize, usize), Tes
     let (mut done, mut anew) = (0, 0);
     for step in steps {
         let touched = world.step(step);
+        compare_excerpts(&followed, &touched, &world)?;
         let part = followed.affected_part(&touched, &world, &world.cluster(), &verify);
         prop_assert!(part.is_some(), "only endpoints change");
         match part.and_then(|part| followed.recompile(part)) {
@@ -324,6 +325,34 @@ fn compare_compilers(host: NodeId, steps: &[Step]) -> Result<(usize, usize), Tes
         prop_assert_eq!(&installed, &overlay::compile(&world.view(), host), "after {:?}", step);
     }
     Ok((done, anew))
+}
+
+/// An excerpt must be current although `changed` is not compiled yet.
+fn compare_excerpts(state: &IncrementalState, changed: &BTreeSet<Key>, world: &World) -> Result<(), TestCaseError> {
+    let (whole, cluster) = (world.view(), world.cluster());
+    for (name, endpoint) in &whole.endpoints {
+        let selection = overlay::compile::incremental::Selection {
+            endpoints: std::slice::from_ref(name),
+            allocates_in: Some(&endpoint.spec.network),
+        };
+        let excerpt = state.excerpt(selection, changed, world, &cluster, &verify).unwrap();
+        prop_assert_eq!(&excerpt.view.endpoints[name], endpoint);
+        prop_assert_eq!(excerpt.involved_hosts(), whole.involved_hosts());
+        for subnet in whole.subnets_without_address(name) {
+            let free = BTreeSet::from_iter(whole.candidates(name, subnet, &[]));
+            let offered = BTreeSet::from_iter(excerpt.candidates(name, subnet, &[]));
+            prop_assert!(offered.is_subset(&free));
+            for skipped in &free - &offered {
+                let claim = format!("{}/{skipped}", endpoint.spec.network);
+                prop_assert!(
+                    Records::facts(world).any(|fact| *fact.key.name == *claim),
+                    "{} is free",
+                    claim
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {

@@ -128,8 +128,8 @@ fn admit_domain(
     if !refusals.is_empty() {
         return Err(refusals);
     }
-    let (after, holders) = fill::fill(domain, before, part, vnis, &catalogue.contested);
-    let mut refusals = rules::check(domain, before, (&after, &holders), part, vnis, catalogue);
+    let after = fill::fill(domain, before, part, vnis, &catalogue.contested);
+    let mut refusals = rules::check(domain, before, &after, part, vnis, catalogue);
     refusals.extend(quota::check(before, &after, part, catalogue));
     let outside = rules::edge::Outside {
         nodes: &catalogue.node_addresses,

@@ -75,6 +75,31 @@ pub struct Forwarding {
     pub connection_quota: Option<u32>,
 }
 
+impl Forwarding {
+    /// A copy without ports, FDB entries, names and conditions.
+    #[must_use]
+    pub fn without_endpoints(&self) -> Self {
+        Self {
+            ports: BTreeMap::new(),
+            stations: BTreeMap::new(),
+            conditions: BTreeMap::new(),
+            names: BTreeMap::new(),
+            zone: Default::default(),
+            default_policy: self.default_policy,
+            encapsulation: self.encapsulation,
+            encryption: self.encryption,
+            connection_quota: self.connection_quota,
+            domain: self.domain.clone(),
+            networks: self.networks.clone(),
+            routers: self.routers.clone(),
+            rules: self.rules.clone(),
+            hosts: self.hosts.clone(),
+            edge: self.edge.clone(),
+            chains: self.chains.clone(),
+        }
+    }
+}
+
 /// An incremental update of a [`Forwarding`], after a change of endpoints or policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {

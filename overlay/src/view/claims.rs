@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use membership::claim::Claim;
 use membership::hlc::Stamp;
 use membership::id::{NodeId, Scope};
-use membership::record::Fact;
+use membership::record::{Fact, Key};
 
 use super::View;
 use super::fact::{AddressClaim, Content, FactKind};
@@ -119,6 +119,15 @@ pub(crate) fn claimant(fact: &Fact) -> Option<EndpointName> {
     }
     let claim = AddressClaim::decode(fact.body.as_ref()?).ok()?;
     claim.endpoint.parse().ok()
+}
+
+/// The network and address that the key of an address claim names.
+pub(crate) fn claimed_address(key: &Key) -> Option<(NetworkName, IpAddr)> {
+    let (network, address) = key
+        .name
+        .split_once('/')
+        .filter(|_| FactKind::AddressClaim.matches(key))?;
+    Some((network.parse().ok()?, address.parse().ok()?))
 }
 
 fn static_addresses(view: &View) -> BTreeSet<(NetworkName, IpAddr)> {

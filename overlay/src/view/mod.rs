@@ -455,6 +455,7 @@ impl View {
             .collect();
         let learned = others
             .clone()
+            .filter(|other| other.spec.may_share_addresses())
             .flat_map(|other| &other.learned.0)
             .filter_map(|it| it.address);
         let services = self.edge.balancers.values().flat_map(|it| it.addresses.iter().copied());

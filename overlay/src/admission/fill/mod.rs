@@ -11,7 +11,7 @@ use membership::id::Label;
 
 use crate::admission::reserve_vni;
 use crate::admission::state::catalogue::Contents;
-use crate::admission::state::holders::{AssignedAddress, Holders};
+use crate::admission::state::holders::AssignedAddress;
 use crate::object::kinds::endpoint::Addresses;
 use crate::object::{EndpointSpec, NetworkSpec, Object, Spec};
 use crate::types::address;
@@ -25,7 +25,7 @@ pub(super) fn fill(
     part: &[(usize, &Object)],
     vnis: &Owners,
     contested: &BTreeSet<IpAddr>,
-) -> (Contents, Holders) {
+) -> Contents {
     let mut after = before.clone();
     // Only networks keep a stamp.
     let stamp = |name: &Label| before.networks.get(name).map_or(Stamp::default(), |(_, stamp)| *stamp);
@@ -34,20 +34,16 @@ pub(super) fn fill(
     }
     fill_vnis(domain, before, part, vnis, &mut after);
     floating::fill(before, part, contested, &mut after);
-    let mut holders = Holders::new(&after, part.len());
     for (_, object) in part {
         if let Spec::Endpoint(given) = &object.spec {
-            let mac = given
-                .mac
-                .or_else(|| mac(domain, &object.name, given, before, &after, &holders));
-            let addresses = addresses(domain, &object.name, given, before, &after, &holders);
+            let mac = given.mac.or_else(|| mac(domain, &object.name, given, before, &after));
+            let addresses = addresses(domain, &object.name, given, before, &after);
             let filled = EndpointSpec {
                 mac,
                 addresses,
                 ..given.clone()
             };
-            holders.add(&object.name, &filled);
-            after.endpoints.insert_mut(object.name.clone(), filled);
+            after.insert(object.name.clone(), Spec::Endpoint(filled), Stamp::default());
         } else if let Spec::Chain(given) = &object.spec {
             let mut chain = given.clone();
             chain.normalize(&after.functions);
@@ -62,7 +58,7 @@ pub(super) fn fill(
             after.insert(object.name.clone(), spec, stamp(&object.name));
         }
     }
-    (after, holders)
+    after
 }
 
 /// Allocates the omitted VNIs, after reserving all explicit ones.
@@ -95,14 +91,13 @@ fn mac(
     given: &EndpointSpec,
     before: &Contents,
     after: &Contents,
-    holders: &Holders,
 ) -> Option<Mac> {
     if let Some(kept) = before.endpoints.get(name).and_then(|stored| stored.mac) {
         return Some(kept);
     }
     address::macs(domain, name).find(|mac| {
-        holders
-            .others(after, (name, &given.network), AssignedAddress::Mac(*mac))
+        after
+            .other_holders(name, &given.network, AssignedAddress::Mac(*mac))
             .next()
             .is_none()
     })
@@ -116,7 +111,6 @@ fn addresses(
     given: &EndpointSpec,
     before: &Contents,
     after: &Contents,
-    holders: &Holders,
 ) -> Addresses {
     let Some((network, _)) = after.networks.get(&given.network) else {
         return given.addresses.clone();
@@ -126,8 +120,8 @@ fn addresses(
             .claimed
             .get(&(given.network.clone(), *address))
             .is_some_and(|holder| holder != name)
-            || holders
-                .others(after, (name, &given.network), AssignedAddress::Address(*address))
+            || after
+                .other_holders(name, &given.network, AssignedAddress::Address(*address))
                 .next()
                 .is_some()
     };

@@ -14,6 +14,9 @@ pub(super) fn balancers<'a>(
     after: &'a Contents,
     part: &[(usize, &Object)],
 ) -> Option<BTreeSet<&'a Label>> {
+    if after.balancers.is_empty() {
+        return None;
+    }
     let (mut addresses, mut node_ports) = (BTreeSet::new(), BTreeSet::new());
     let given = BTreeSet::from_iter(part.iter().map(|(_, it)| (it.kind(), &it.name)));
     for &(kind, name) in &given {

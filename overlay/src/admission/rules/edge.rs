@@ -12,6 +12,7 @@ use super::edge_fault::EdgeFault as Fault;
 use super::refusal::{Refusal, Rule};
 use crate::admission::state::contents::Contents;
 use crate::admission::state::externals::Externals;
+use crate::admission::state::holders::AssignedAddress;
 use crate::admission::state::lookup::Lookup;
 use crate::object::gateway::GatewayMode;
 use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
@@ -81,8 +82,8 @@ struct Rules<'a> {
     gateway_of: BTreeMap<&'a Label, &'a Label>,
     /// The addresses of load balancers, each with its `network`.
     frontends: BTreeSet<(IpAddr, Option<&'a Label>)>,
-    /// The owners of each exclusively assigned address. Endpoints in overlapping subnets may have the same one.
-    owners: BTreeMap<IpAddr, Vec<(Kind, &'a Label)>>,
+    /// The objects that have taken an external address.
+    owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
     node_ports: BTreeMap<(ServiceProtocol, PortNumber), &'a Label>,
     /// Floating IPs by endpoint and family.
@@ -130,9 +131,6 @@ impl<'a> Rules<'a> {
             assigned: BTreeMap::new(),
             inner: BTreeMap::new(),
         };
-        if !contents.balancers.is_empty() {
-            rules.read_endpoints();
-        }
         let mut faults = BTreeMap::new();
         faults.extend(
             contents
@@ -154,26 +152,24 @@ impl<'a> Rules<'a> {
         faults
     }
 
-    fn read_endpoints(&mut self) {
-        let endpoints = &self.contents.endpoints;
-        for (name, spec) in endpoints {
-            let addresses = spec
-                .addresses
-                .iter()
-                .copied()
-                .chain(spec.allowed_addresses.iter().filter_map(|it| it.host_address()));
-            for address in addresses {
-                self.owners.entry(address).or_default().push((Kind::Endpoint, name));
-            }
-        }
-        let claimed = self
-            .contents
-            .claimed
-            .iter()
-            .filter(|(_, name)| endpoints.contains_key(*name));
-        for ((_, address), name) in claimed {
-            self.owners.entry(*address).or_default().push((Kind::Endpoint, name));
-        }
+    /// An endpoint that has the address, in one network or in any.
+    fn endpoint_with(&self, address: IpAddr, network: Option<&Label>) -> Option<&'a Label> {
+        let Contents {
+            endpoints,
+            holders,
+            claimed,
+            ..
+        } = self.contents;
+        let subnets = self.lookup.subnets(address);
+        let claimants = subnets.filter_map(|(network, _)| claimed.get(&(network.clone(), address)));
+        let mut all = claimants
+            .chain(holders.of(AssignedAddress::Address(address)))
+            .chain(holders.of(AssignedAddress::Allowed(address)));
+        all.find(|name| {
+            endpoints
+                .get(*name)
+                .is_some_and(|spec| network.is_none_or(|only| spec.network == *only))
+        })
     }
 
     fn subnets_of(&self, network: &Label) -> impl Iterator<Item = IpNet> + use<'a> {
@@ -360,7 +356,7 @@ impl<'a> Rules<'a> {
         }
         let usable = |backend: &IpAddr| {
             spec.all_addresses().any(|it| it.is_ipv4() == backend.is_ipv4())
-                && (self.lookup.subnets(*backend).next().is_some() || self.owners.contains_key(backend))
+                && (self.lookup.subnets(*backend).next().is_some() || self.free(*backend, None).is_err())
         };
         spec.backends
             .addresses
@@ -390,18 +386,20 @@ impl<'a> Rules<'a> {
 
     /// Checks that an address has no owner. With `network`, the endpoints of other networks do not count.
     fn free(&self, address: IpAddr, network: Option<&Label>) -> Result<(), Fault> {
-        let counts = |(kind, name): &&(Kind, &Label)| {
-            *kind != Kind::Endpoint || network.is_none_or(|it| self.contents.endpoints[*name].network == *it)
-        };
-        let owner = self.owners.get(&address).into_iter().flatten().rfind(counts);
-        owner.map_or(Ok(()), |(kind, other)| {
-            Err(Fault::Taken(address, *kind, (*other).clone()))
-        })
+        let endpoint = self
+            .endpoint_with(address, network)
+            .filter(|_| !self.contents.balancers.is_empty());
+        let owner = self
+            .owners
+            .get(&address)
+            .copied()
+            .or(endpoint.map(|name| (Kind::Endpoint, name)));
+        owner.map_or(Ok(()), |(kind, other)| Err(Fault::Taken(address, kind, other.clone())))
     }
 
     fn take(&mut self, address: IpAddr, kind: Kind, name: &'a Label) -> Result<(), Fault> {
         self.free(address, None)?;
-        self.owners.insert(address, vec![(kind, name)]);
+        self.owners.insert(address, (kind, name));
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use membership::id::Label;
 use self::refusal::{Refusal, Rule};
 use crate::admission::BODY_MAX;
 use crate::admission::state::catalogue::{Catalogue, Contents};
-use crate::admission::state::holders::{AssignedAddress, Holders};
+use crate::admission::state::holders::AssignedAddress;
 use crate::admission::state::lookup::Lookup;
 use crate::object::domain::Encapsulation;
 use crate::object::kinds::endpoint::Addresses;
@@ -47,7 +47,6 @@ struct Check<'a> {
     router_faults: BTreeMap<&'a RouterName, Vec<String>>,
     vnis: &'a Owners,
     catalogue: &'a Catalogue,
-    holders: &'a Holders,
     /// The index of each given object.
     positions: BTreeMap<(Kind, &'a Label), usize>,
     refusals: Vec<Refusal>,
@@ -56,7 +55,7 @@ struct Check<'a> {
 pub(super) fn check(
     domain: &DomainName,
     before: &Contents,
-    (after, holders): (&Contents, &Holders),
+    after: &Contents,
     part: &[(usize, &Object)],
     vnis: &Owners,
     catalogue: &Catalogue,
@@ -75,7 +74,6 @@ pub(super) fn check(
         vnis,
         catalogue,
         refusals: Vec::new(),
-        holders,
         positions: part.iter().map(|(index, it)| ((it.kind(), &it.name), *index)).collect(),
     };
     for &(index, object) in part {
@@ -268,9 +266,7 @@ impl Check<'_> {
             let router = router.clone();
             self.refuse(index, "spec.mac", Rule::MacOfRouter { mac, router });
         }
-        let mut others = self
-            .holders
-            .others(after, (name, &given.network), AssignedAddress::Mac(mac));
+        let mut others = after.other_holders(name, &given.network, AssignedAddress::Mac(mac));
         if let Some(other) = others.find(|other| self.is_blamed(index, (Kind::Endpoint, other))) {
             self.refuse(
                 index,
@@ -314,8 +310,8 @@ impl Check<'_> {
         address: IpAddr,
     ) -> Option<EndpointName> {
         let mut others = self
-            .holders
-            .others(self.after, (name, network), AssignedAddress::Address(address));
+            .after
+            .other_holders(name, network, AssignedAddress::Address(address));
         let fixed = others.find(|other| self.is_blamed(index, (Kind::Endpoint, other)));
         let claimed = self
             .after

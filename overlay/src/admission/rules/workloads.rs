@@ -72,9 +72,8 @@ impl Check<'_> {
     pub(super) fn allowed_macs(&mut self, index: usize, name: &EndpointName, given: &EndpointSpec) {
         let after = self.after;
         for &mac in given.allowed_macs.iter() {
-            if let Some(other) = self
-                .holders
-                .others(after, (name, &given.network), AssignedAddress::Mac(mac))
+            if let Some(other) = after
+                .other_holders(name, &given.network, AssignedAddress::Mac(mac))
                 .next()
             {
                 self.refuse(

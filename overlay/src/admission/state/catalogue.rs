@@ -13,17 +13,17 @@ use rpds::RedBlackTreeMapSync;
 
 pub use super::contents::Contents;
 use super::externals::Externals;
+use crate::compile::incremental::Records;
 use crate::object::age::acquired_at;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::claims;
-use crate::view::fact::FactKind;
 use crate::view::vni::{Owner, Owners};
 
 /// The objects of all domains. It is cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
-    domains: RedBlackTreeMapSync<DomainName, Contents>,
+    domains: RedBlackTreeMapSync<DomainName, Arc<Contents>>,
     vnis: Owners,
     pub(crate) externals: Externals,
     /// The cluster is too old for endpoints to share allowed addresses.
@@ -71,15 +71,15 @@ impl Catalogue {
     pub fn remove(&mut self, domain: &DomainName, kind: Kind, name: &Label) {
         self.index(domain, kind, name, false);
         if let Some(contents) = self.domains.get_mut(domain) {
-            contents.forget(kind, name);
+            Arc::make_mut(contents).forget(kind, name);
         }
     }
 
     fn contents_mut(&mut self, domain: &DomainName) -> &mut Contents {
         if !self.domains.contains_key(domain) {
-            self.domains.insert_mut(domain.clone(), Contents::default());
+            self.domains.insert_mut(domain.clone(), Arc::default());
         }
-        self.domains.get_mut(domain).expect("just inserted")
+        Arc::make_mut(self.domains.get_mut(domain).expect("just inserted"))
     }
 
     /// Adds a stored object's VNI or external addresses to the indexes, or removes them.
@@ -137,6 +137,15 @@ impl Catalogue {
     /// Loads or reloads one domain from the replica.
     pub fn read(&mut self, replica: &Replica, domain: &DomainName, verify: &dyn Fn(&Claim) -> Option<u64>) {
         let scope = Scope::Domain(domain.clone());
+        self.remove_domain(domain);
+        replica
+            .intents(&scope)
+            .for_each(|(_, siblings)| self.add_version(siblings.visible()));
+        self.add_claims(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
+    }
+
+    /// Removes all objects and claimed addresses of a domain.
+    pub fn remove_domain(&mut self, domain: &DomainName) {
         for kind in [Kind::Network, Kind::Gateway] {
             let names = self.domains.get(domain).map(|it| it.names(kind)).unwrap_or_default();
             for name in Vec::from_iter(names.into_iter().cloned()) {
@@ -144,34 +153,39 @@ impl Catalogue {
             }
         }
         self.domains.remove_mut(domain);
-        replica
-            .intents(&scope)
-            .for_each(|(_, siblings)| self.add_version(siblings.visible()));
-        self.add_claims(domain, &replica.facts(&scope).collect::<Vec<_>>(), verify);
     }
 
-    /// Updates a domain incrementally, given all keys that changed. If an address claim changed, does nothing and
-    /// returns false: the caller must reload the whole domain.
-    #[must_use]
-    pub fn update(&mut self, replica: &Replica, domain: &DomainName, touched: &BTreeSet<Key>) -> bool {
-        if touched.iter().any(|key| FactKind::AddressClaim.matches(key)) {
-            return false;
-        }
-        let scope = Scope::Domain(domain.clone());
+    /// Reads the objects and address claims under these keys again.
+    pub fn refresh<'a>(
+        &mut self,
+        domain: &DomainName,
+        records: &dyn Records,
+        keys: impl IntoIterator<Item = &'a Key>,
+        verify: &dyn Fn(&Claim) -> Option<u64>,
+    ) {
         self.contents_mut(domain);
-        for (kind, name) in touched.iter().filter_map(Kind::of_key) {
-            self.remove(domain, kind, &name);
+        for key in keys {
+            if let Some((kind, name)) = Kind::of_key(key) {
+                self.remove(domain, kind, &name);
+                records.object(key).take(1).for_each(|shown| self.add_version(shown));
+            } else if let Some(address) = claims::claimed_address(key) {
+                self.contents_mut(domain).claimed.remove_mut(&address);
+                self.add_claims(domain, &Vec::from_iter(records.said(key)), verify);
+            }
         }
-        for siblings in touched.iter().filter_map(|key| replica.intent(&scope, key)) {
-            self.add_version(siblings.visible());
+    }
+
+    /// Takes a domain's objects from another catalogue. This one must have the domain's networks and gateways already.
+    pub fn complete(&mut self, domain: &DomainName, other: &Self) {
+        if let Some(contents) = other.domains.get(domain) {
+            self.domains.insert_mut(domain.clone(), contents.clone());
         }
-        true
     }
 
     /// The objects of a domain.
     #[must_use]
     pub fn domain(&self, domain: &DomainName) -> Option<&Contents> {
-        self.domains.get(domain)
+        self.domains.get(domain).map(Arc::as_ref)
     }
 
     /// The network that owns each VNI.

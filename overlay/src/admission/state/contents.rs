@@ -7,6 +7,7 @@ use membership::hlc::Stamp;
 use membership::id::Label;
 use rpds::RedBlackTreeMapSync;
 
+use super::holders::{AssignedAddress, Holders};
 use crate::object::{EndpointSpec, Kind, RouterSpec, Spec, kind_table};
 use crate::types::name::{EndpointName, NetworkName, RouterName};
 
@@ -28,6 +29,7 @@ macro_rules! contents {
             $(#[doc = concat!("Objects of kind ", stringify!($kind), ".")] pub $field: $collection<crate::object::$spec>,)+
             /// Claimed addresses.
             pub claimed: RedBlackTreeMapSync<(NetworkName, IpAddr), EndpointName>,
+            pub(crate) holders: Holders,
         }
 
         impl Contents {
@@ -55,12 +57,18 @@ macro_rules! contents {
             }
 
             pub(crate) fn insert(&mut self, name: Label, spec: Spec, stamp: Stamp) {
+                if let Spec::Endpoint(new) = &spec {
+                    self.holders.update(&name, self.endpoints.get(&name), Some(new));
+                }
                 match spec {
                     $(Spec::$kind(spec) => self.$field.put(name, spec, stamp),)+
                 }
             }
 
             pub(crate) fn forget(&mut self, kind: Kind, name: &Label) {
+                if kind == Kind::Endpoint {
+                    self.holders.update(name, self.endpoints.get(name), None);
+                }
                 match kind {
                     $(Kind::$kind => Collection::<crate::object::$spec>::delete(&mut self.$field, name),)+
                 }
@@ -77,6 +85,17 @@ impl Contents {
         network: &'a NetworkName,
     ) -> impl Iterator<Item = (&'a EndpointName, &'a EndpointSpec)> + 'a {
         self.endpoints.iter().filter(move |(_, spec)| spec.network == *network)
+    }
+
+    /// The endpoints of a network, other than `name`, that have the address, in name order.
+    pub(crate) fn other_holders<'a>(
+        &'a self,
+        name: &'a EndpointName,
+        network: &'a NetworkName,
+        address: AssignedAddress,
+    ) -> impl Iterator<Item = &'a EndpointName> {
+        let others = self.holders.of(address).filter(move |other| *other != name);
+        others.filter(move |other| self.endpoints.get(*other).is_some_and(|spec| spec.network == *network))
     }
 
     /// The routers that list a network. There is more than one only after concurrent writes.

@@ -42,6 +42,11 @@ impl Resource {
         Self::of("", ResourceKind::HostPort)
     }
 
+    /// Held by the endpoints of a network that may use addresses besides their own.
+    pub(super) fn shared(network: &NetworkName) -> Self {
+        Self::of(network.as_str(), ResourceKind::Shared)
+    }
+
     /// An address of a network.
     pub(super) fn address(network: &NetworkName, address: IpAddr) -> Self {
         Self::of(network.as_str(), ResourceKind::Address(address))
@@ -108,8 +113,7 @@ impl EndpointResources {
 
 /// The address that a claim's key names.
 pub(super) fn claimed_resource(key: &Key) -> Option<Resource> {
-    let (network, address) = key.name.split_once('/')?;
-    Some(Resource::of(network, ResourceKind::Address(address.parse().ok()?)))
+    claims::claimed_address(key).map(|(network, address)| Resource::address(&network, address))
 }
 
 fn spec_resources(spec: &EndpointSpec) -> Vec<Resource> {
@@ -185,7 +189,7 @@ impl Holdings {
             let number = self.next;
             self.next = self.next.wrapping_add(1);
             self.by_resource
-                .extend(holds.resources.iter().map(|thing| (*thing, number)));
+                .extend(holds.resources.iter().map(|resource| (*resource, number)));
             self.names.insert(number, name.clone());
             let held = IndexEntry {
                 id: number,
@@ -199,15 +203,15 @@ impl Holdings {
     fn remove(&mut self, name: &EndpointName) {
         if let Some(held) = self.by_endpoint.remove(name) {
             self.names.remove(&held.id);
-            for thing in held.resources {
-                self.by_resource.remove(&(thing, held.id));
+            for resource in held.resources {
+                self.by_resource.remove(&(resource, held.id));
             }
         }
     }
 
     /// The endpoints that hold or request a resource.
-    pub(super) fn holders(&self, thing: Resource) -> impl Iterator<Item = &EndpointName> {
-        let found = self.by_resource.range((thing, 0)..=(thing, u32::MAX));
+    pub(super) fn holders(&self, resource: Resource) -> impl Iterator<Item = &EndpointName> {
+        let found = self.by_resource.range((resource, 0)..=(resource, u32::MAX));
         found.filter_map(|(_, number)| self.names.get(number))
     }
 

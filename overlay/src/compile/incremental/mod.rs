@@ -11,29 +11,32 @@
 //! [`IncrementalState::affected_part`] returns `None`. A full compile can rebuild all state kept here.
 
 mod balancers;
+mod excerpt;
 mod holdings;
 mod identities;
 mod part;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use excerpt::{Excerpt, Selection};
+pub use holdings::Holdings;
 use membership::id::NodeId;
+pub use part::Part;
+pub use records::Records;
 
+use self::excerpt::Locations;
 use self::identities::Identities;
 use super::policies::{self, Policies};
 use super::{compile_all, compile_part};
+pub use crate::compat::compile_incremental::*;
 use crate::forwarding::condition::Conditions;
 use crate::forwarding::{Change, FdbEntry, Forwarding, Identity, Location, Rule};
 use crate::object::Kind;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, Vni};
 use crate::view::{PolicyVersion, View};
-
-pub use crate::compat::compile_incremental::*;
-pub use holdings::Holdings;
-pub use part::Part;
-pub use records::Records;
 
 /// The incremental compiler's state for one domain on one host.
 #[derive(Debug)]
@@ -54,6 +57,8 @@ pub struct IncrementalState {
     identities: Identities,
     /// Only a full compile changes them.
     balancer_conditions: Conditions,
+    balancer_addresses: BTreeSet<IpAddr>,
+    locations: Locations,
 }
 
 /// The key, location and identity of an FDB entry.
@@ -75,25 +80,12 @@ impl IncrementalState {
             .conditions
             .iter()
             .filter(|((kind, _), _)| *kind == Kind::LoadBalancer);
-        let mut followed = Self {
+        let balancers = view.edge.balancers.values();
+        let mut state = Self {
             here,
             forwarding: Forwarding {
-                stations: BTreeMap::new(),
-                conditions: BTreeMap::new(),
-                names: BTreeMap::new(),
-                zone: Default::default(),
-                domain: forwarding.domain.clone(),
-                default_policy: forwarding.default_policy,
-                encapsulation: forwarding.encapsulation,
-                encryption: forwarding.encryption,
-                connection_quota: forwarding.connection_quota,
-                networks: forwarding.networks.clone(),
-                routers: forwarding.routers.clone(),
-                rules: forwarding.rules.clone(),
                 ports: forwarding.ports.clone(),
-                hosts: forwarding.hosts.clone(),
-                edge: forwarding.edge.clone(),
-                chains: forwarding.chains.clone(),
+                ..forwarding.without_endpoints()
             },
             primary: BTreeMap::new(),
             secondary: BTreeMap::new(),
@@ -103,11 +95,14 @@ impl IncrementalState {
             identities: Identities::default(),
             decoded_policies: view.policies.clone(),
             balancer_conditions: of_balancers.map(|(key, it)| (key.clone(), it.clone())).collect(),
+            balancer_addresses: balancers.flat_map(|spec| spec.addresses.iter().copied()).collect(),
+            locations: Locations::default(),
         };
+        state.locations.update(view.endpoints.keys(), view);
         for (at, station) in &forwarding.stations {
-            followed.insert_entry(*at, station, view);
+            state.insert_entry(*at, station, view);
         }
-        (followed, forwarding)
+        (state, forwarding)
     }
 
     #[must_use]
@@ -117,7 +112,20 @@ impl IncrementalState {
 
     /// Recompiles the affected endpoints. Returns `None` if other endpoints are affected too; the caller must then run
     /// a full compile.
-    pub fn recompile(&mut self, mut part: Part) -> Option<Change> {
+    pub fn recompile(&mut self, part: Part) -> Option<Change> {
+        let change = self.recompile_lending(part)?;
+        self.restore(change.forwarding.clone());
+        Some(change)
+    }
+
+    /// Takes back the forwarding state of the last change.
+    pub fn restore(&mut self, lent: Forwarding) {
+        (self.forwarding.ports, self.forwarding.rules, self.forwarding.edge) = (lent.ports, lent.rules, lent.edge);
+    }
+
+    /// Like [`Self::recompile`], but moves the ports, rules and edge into the change instead of copying them. Until
+    /// [`Self::restore`], only [`Self::excerpt`] may be used.
+    pub fn recompile_lending(&mut self, mut part: Part) -> Option<Change> {
         let elsewhere = self.other_local_networks(&part.names);
         let previous_rules = self.replace_policies(&mut part);
         let mut balancers = std::mem::take(&mut self.forwarding.edge.balancers);
@@ -159,12 +167,16 @@ impl IncrementalState {
             stations.insert(at, Some(station));
         }
         self.holdings.replace(part.resources);
+        self.locations.update(&part.names, &part.view);
         self.update_remote_hosts(&part.view);
         let forwarding = Forwarding {
             conditions: compiled.conditions,
             names: compiled.names,
             zone: compiled.zone,
-            ..self.forwarding.clone()
+            ports: std::mem::take(&mut self.forwarding.ports),
+            rules: std::mem::take(&mut self.forwarding.rules),
+            edge: std::mem::take(&mut self.forwarding.edge),
+            ..self.forwarding.without_endpoints()
         };
         let selectors = previous_rules.is_some().then_some(&self.policies.selectors);
         Some(Change {

@@ -9,7 +9,7 @@ use super::holdings::{EndpointResources, Holdings, Resource, claimed_resource};
 use super::{IncrementalState, Records};
 use crate::object::kinds::router::Target;
 use crate::object::{Kind, Spec};
-use crate::types::name::{EndpointName, PolicyName};
+use crate::types::name::{DomainName, EndpointName, PolicyName};
 use crate::view::cluster::Cluster;
 use crate::view::edge::PortBlocks;
 use crate::view::fact::{Attachment, FactKind, Subject};
@@ -57,64 +57,31 @@ impl IncrementalState {
         cluster: &Cluster,
         verify: &dyn Fn(&Claim) -> Option<u64>,
     ) -> Option<Part> {
-        let mut reach = AffectedSearch {
-            holdings: &self.holdings,
-            records,
-            visited: BTreeMap::new(),
-            worklist: Vec::new(),
-            claims: touched
-                .iter()
-                .filter(|key| FactKind::AddressClaim.matches(key))
-                .collect(),
-        };
-        // Each endpoint is compared with each changed claim, so fall back to a full compile if that is too costly.
-        if reach.claims.len() * touched.len() > 1 << 22 {
-            return None;
-        }
+        let mut search = AffectedSearch::new(&self.holdings, records);
         let mut balancers = Vec::new();
         for key in touched {
             let Some((Kind::LoadBalancer, name)) = Kind::of_key(key) else {
-                reach.add_changed_key(key)?;
+                search.add_changed_key(key)?;
                 continue;
             };
             for address in self.changed_backends(&name, records)? {
-                reach.add_holders(self.forwarding.networks.keys().map(|it| Resource::address(it, address)));
+                search.add_holders(self.forwarding.networks.keys().map(|it| Resource::address(it, address)));
             }
             balancers.extend(records.object(key));
         }
         let policies = self.policies_to_read(touched);
-        let inputs: Vec<&Intent> = Kind::ALL
-            .into_iter()
-            .filter(|kind| !matches!(kind, Kind::Endpoint | Kind::LoadBalancer | Kind::SecurityPolicy))
-            .flat_map(|kind| records.objects(kind.as_str()))
-            .chain(
-                policies
-                    .iter()
-                    .flat_map(|name| records.object(&Kind::SecurityPolicy.key(name))),
-            )
-            .collect();
-        reach.add_next_hops();
-        reach.add_chain_targets();
-        reach.compute_closure()?;
-        let about = reach.fact_keys();
-        let endpoints = reach
-            .visited
-            .keys()
-            .flat_map(|name| records.object(&Kind::Endpoint.key(name)));
-        let facts = about.iter().flat_map(|key| records.said(key));
-        let view = View::of(
-            self.domain(),
-            inputs.into_iter().chain(balancers).chain(endpoints),
-            facts,
-            cluster,
-            verify,
-        )?;
-        let names = reach.visited.keys().cloned().collect();
+        let changed = policies
+            .iter()
+            .flat_map(|name| records.object(&Kind::SecurityPolicy.key(name)));
+        search.add_next_hops();
+        search.add_chain_targets();
+        let view = search.view(self.domain(), changed.chain(balancers), cluster, verify)?;
+        let names = search.visited.keys().cloned().collect();
         Some(Part {
             names,
             view,
             policies,
-            resources: reach.visited,
+            resources: search.visited,
         })
     }
 
@@ -138,24 +105,69 @@ impl IncrementalState {
 }
 
 /// A worklist search for the endpoints that a change affects.
-struct AffectedSearch<'a> {
+pub(super) struct AffectedSearch<'a> {
     holdings: &'a Holdings,
     records: &'a dyn Records,
     /// The endpoints visited so far, with their current resources.
-    visited: BTreeMap<EndpointName, EndpointResources>,
+    pub(super) visited: BTreeMap<EndpointName, EndpointResources>,
     /// Affected endpoints that are not yet visited.
-    worklist: Vec<EndpointName>,
-    /// Claims that were made, changed or withdrawn.
-    claims: Vec<&'a Key>,
+    pub(super) worklist: Vec<EndpointName>,
+    /// The resources whose holders have been added.
+    followed: BTreeSet<Resource>,
+    /// The claims that were made or changed for each endpoint.
+    claims: BTreeMap<EndpointName, Vec<&'a Key>>,
 }
 
-impl AffectedSearch<'_> {
-    fn add_changed_key(&mut self, key: &Key) -> Option<()> {
+impl<'a> AffectedSearch<'a> {
+    pub(super) fn new(holdings: &'a Holdings, records: &'a dyn Records) -> Self {
+        Self {
+            holdings,
+            records,
+            visited: BTreeMap::new(),
+            worklist: Vec::new(),
+            followed: BTreeSet::new(),
+            claims: BTreeMap::new(),
+        }
+    }
+
+    /// Completes the search, and builds a view with the endpoints found. Its only policies and load balancers are `extra`.
+    pub(super) fn view(
+        &mut self,
+        domain: &DomainName,
+        extra: impl Iterator<Item = &'a Intent>,
+        cluster: &Cluster,
+        verify: &dyn Fn(&Claim) -> Option<u64>,
+    ) -> Option<View> {
+        self.compute_closure()?;
+        let records = self.records;
+        let common = Kind::ALL
+            .into_iter()
+            .filter(|kind| !matches!(kind, Kind::Endpoint | Kind::LoadBalancer | Kind::SecurityPolicy))
+            .flat_map(|kind| records.objects(kind.as_str()));
+        let endpoints = self
+            .visited
+            .keys()
+            .flat_map(|name| records.object(&Kind::Endpoint.key(name)));
+        let objects = Vec::from_iter(common.chain(extra).chain(endpoints));
+        let fact_keys = self.fact_keys();
+        View::of(
+            domain,
+            objects,
+            fact_keys.iter().flat_map(|key| records.said(key)),
+            cluster,
+            verify,
+        )
+    }
+
+    /// Returns `None` if the change may alter how any endpoint is compiled.
+    pub(super) fn add_changed_key(&mut self, key: &'a Key) -> Option<()> {
         match FactKind::of(key).map(FactKind::subject) {
             Some(Subject::Endpoint) => self.worklist.extend(key.name.parse::<EndpointName>()),
             Some(Subject::Address) => {
-                self.worklist
-                    .extend(self.records.said(key).filter_map(claims::claimant));
+                for claimant in self.records.said(key).filter_map(claims::claimant) {
+                    self.claims.entry(claimant.clone()).or_default().push(key);
+                    self.worklist.push(claimant);
+                }
                 self.add_holders(claimed_resource(key));
             }
             Some(Subject::Host | Subject::LoadBalancer) => {}
@@ -169,9 +181,9 @@ impl AffectedSearch<'_> {
         Some(())
     }
 
-    fn add_holders(&mut self, things: impl IntoIterator<Item = Resource>) {
-        for thing in things {
-            self.worklist.extend(self.holdings.holders(thing).cloned());
+    pub(super) fn add_holders(&mut self, resources: impl IntoIterator<Item = Resource>) {
+        for resource in resources.into_iter().filter(|resource| self.followed.insert(*resource)) {
+            self.worklist.extend(self.holdings.holders(resource).cloned());
         }
     }
 
@@ -230,7 +242,8 @@ impl AffectedSearch<'_> {
         for fact in self.records.said(&PortBlocks::key(name)) {
             holds.add_port_blocks(fact);
         }
-        for key in self.holdings.claims(name).iter().chain(self.claims.iter().copied()) {
+        let changed = self.claims.get(name).into_iter().flatten().copied();
+        for key in self.holdings.claims(name).iter().chain(changed) {
             let mut claimants = self.records.said(key).filter_map(claims::claimant);
             if claimants.any(|claimant| claimant == *name) {
                 holds.add_claim(key);

@@ -8,7 +8,7 @@ use membership::replica::Replica;
 pub trait Records {
     /// The objects of a kind, each with all its concurrent versions.
     fn objects<'a>(&'a self, kind: &'a str) -> Box<dyn Iterator<Item = &'a Intent> + 'a>;
-    /// All concurrent versions of one object.
+    /// All concurrent versions of one object, the shown one first.
     fn object<'a>(&'a self, key: &Key) -> Box<dyn Iterator<Item = &'a Intent> + 'a>;
     /// All facts.
     fn facts<'a>(&'a self) -> Box<dyn Iterator<Item = &'a Fact> + 'a>;
