@@ -23,6 +23,17 @@ mod sys;
 mod table;
 mod underlay;
 
+pub use config::Config;
+pub use datapath_common::nat::TIME_WAIT_LENGTH;
+pub use datapath_common::punt::{
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_METADATA, KIND_NEW_MAC,
+    KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
+};
+pub use datapath_common::{CONNECTIONS_MAX, Reason, ZONE_SHIFT};
+pub use error::Error;
+pub use lower::Interface;
+pub use lower::rule_index::RuleIndex;
+
 pub use self::bpf::object;
 pub use self::bpf::punt::{Punted, Punts, Receiver};
 pub use self::bpf::rejected::{Delivery, Rejected};
@@ -36,12 +47,14 @@ pub use self::function::steps::status::{StepProblem, StepReport};
 pub use self::function::tester::{TestOutcome, Tester};
 pub use self::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
 pub use self::function::{InvalidFunction, check_layout, check_portable};
-pub use self::host::apply::Applied;
+pub use self::host::apply::{Applied, SharedDatapath};
 pub use self::host::bgp::BGP_TABLE;
 pub use self::host::datapath::Datapath;
 pub use self::host::map_writer::MapWriter;
+pub use self::host::migration::{Exporter, Importer};
 pub use self::host::preflight;
 pub use self::host::purge::purge;
+pub use self::host::reader::Reader;
 pub use self::host::status::{COUNTS_TTL, Counts, Hook, Status};
 pub use self::monitor::audits::AuditCount;
 pub use self::monitor::drops::{DropCount, reasons};
@@ -58,13 +71,3 @@ pub use self::sys::capture::{Capture, Captured};
 pub use self::sys::socket_filter::SocketFilter;
 pub use self::underlay::device::Device;
 pub use self::underlay::interfaces::UnderlayMtu;
-pub use config::Config;
-pub use datapath_common::nat::TIME_WAIT_LENGTH;
-pub use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_METADATA, KIND_NEW_MAC,
-    KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
-};
-pub use datapath_common::{CONNECTIONS_MAX, Reason, ZONE_SHIFT};
-pub use error::Error;
-pub use lower::Interface;
-pub use lower::rule_index::RuleIndex;

@@ -227,6 +227,15 @@ impl Stubs {
             .collect())
     }
 
+    /// Removes the pins of a workload's deleted interface. [`Self::remove_stale`] finds what this misses.
+    pub(crate) fn forget_port(&mut self, ifindex: u32) {
+        for hook in Hook::ENDPOINT {
+            self.attached.remove(&(ifindex, hook));
+            let _absent = fs::remove_file(self.pins.hook(ifindex, hook, self.mechanism));
+        }
+        let _absent = fs::remove_dir(self.pins.qdisc(ifindex));
+    }
+
     /// Removes the pins and qdisc markers of deleted interfaces, and detaches the hook `swept` from interfaces that are
     /// not in `wanted`. Stubs on workload interfaces stay attached, and drop the traffic of unused ones.
     pub(crate) fn remove_stale(

@@ -227,7 +227,12 @@ impl Resizable {
 
     /// Replaces the map with a larger copy. If the daemon dies after pinning it, the next load activates it.
     fn resize(&self, size: u32) -> Result<(), Error> {
-        let (mut inner, larger) = (self.inner(), create(self.name, &self.definition, size)?);
+        let mut inner = self.inner();
+        // Another thread may have enlarged it meanwhile.
+        if inner.max_entries >= size {
+            return Ok(());
+        }
+        let larger = create(self.name, &self.definition, size)?;
         if inner.map_type != MapType::RingBuf {
             inner.copy_all(&larger).map_err(self.failed())?;
         }

@@ -18,6 +18,8 @@ pub(crate) struct Installed {
     tunnel_users: BTreeMap<u32, usize>,
     /// The keys of `NEIGHBOURS`, indexed by the FDB entry that owns the address.
     addresses: BTreeSet<(StationId, Address)>,
+    /// The operations since a drift check began to read the maps.
+    pub(crate) journal: Option<Vec<Operation>>,
 }
 
 impl Installed {
@@ -30,6 +32,7 @@ impl Installed {
             tunnel_users: tunnels_in_use(&tables),
             addresses: addresses.collect(),
             tables,
+            journal: None,
         }
     }
 
@@ -46,26 +49,18 @@ impl Installed {
         &self.tables
     }
 
-    /// The tunnels that gateways, or FDB entries and flood lists outside `part` use.
-    pub(crate) fn tunnels_of_others(&self, part: &Tables) -> BTreeSet<u32> {
-        let mine = tunnels_in_use(part);
-        let gateways = self
-            .tables
-            .gateways
-            .values()
-            .flat_map(|it| it.nodes)
-            .filter(|peer| is_tunnel(*peer));
-        let others = |(peer, all): &(&u32, &usize)| mine.get(peer).unwrap_or(&0) < all;
-        self.tunnel_users
-            .iter()
-            .filter(others)
-            .map(|(peer, _)| *peer)
-            .chain(gateways)
-            .collect()
+    /// The tunnels that gateways, FDB entries and flood lists use.
+    pub(crate) fn tunnels_in_use(&self) -> BTreeSet<u32> {
+        let gateway_nodes = self.tables.gateways.values().flat_map(|gateway| gateway.nodes);
+        let of_gateways = gateway_nodes.filter(|peer| is_tunnel(*peer));
+        of_gateways.chain(self.tunnel_users.keys().copied()).collect()
     }
 
     /// Records an operation that was applied to the maps.
     pub(crate) fn record(&mut self, operation: &Operation) {
+        if let Some(journal) = &mut self.journal {
+            journal.push(*operation);
+        }
         match self.tables.update(*operation) {
             Some(Entry::Station(_, station)) => self.count(Some(station.peer), None),
             Some(Entry::Flood(_, target)) => self.count(flood_peer(&target), None),
@@ -184,11 +179,6 @@ mod tests {
             installed.record(operation);
             assert_eq!(installed, Installed::new(installed.tables().clone()), "{operation:?}");
         }
-        assert_eq!(installed.tunnels_of_others(&Tables::default()), [5, 7].into());
-        let part = Tables {
-            stations: [station(1, 5)].into(),
-            ..Tables::default()
-        };
-        assert_eq!(installed.tunnels_of_others(&part), [7].into());
+        assert_eq!(installed.tunnels_in_use(), [5, 7].into());
     }
 }

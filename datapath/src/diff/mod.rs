@@ -20,10 +20,12 @@ pub(crate) mod covering;
 pub(crate) mod edge;
 mod identities;
 pub(crate) mod installed;
+pub(crate) mod plan;
 pub(crate) mod scope;
 pub(crate) mod shares;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,11 +9,11 @@ use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{distinct_first_fields, first_prefix, members, vni_of};
 
 impl Tables {
-    /// The installed entries that an update of `domain` may touch: those with its local ID or one of `vnis`, other
-    /// domains' routes into `vnis`, orphans left by an interrupted update, and the tunnels, which all domains share.
+    /// The installed entries that an update of `domain` may touch: those with its local ID or one of `vnis`, and
+    /// other domains' routes into `vnis`.
     /// Another domain's ports in `vnis` are included, because that domain has lost the VNI and must not send into it.
     pub(crate) fn domain_scope(&self, domain: u32, vnis: &BTreeSet<u32>) -> Self {
-        let mut mine = self.orphans();
+        let mut mine = Self::default();
         let (own, taken): (BTreeSet<_>, BTreeSet<_>) = {
             let touched = self
                 .segments
@@ -63,8 +63,6 @@ impl Tables {
         for segment in mine.segments.values() {
             mine.floods.extend(members(&self.floods, segment.flood));
         }
-        mine.peers.clone_from(&self.peers);
-        mine.vteps.clone_from(&self.vteps);
         mine
     }
 
@@ -117,7 +115,7 @@ impl Tables {
     }
 
     /// The entries of segments that do not exist, and the sets and routes that nothing references.
-    fn orphans(&self) -> Self {
+    pub(crate) fn orphans(&self) -> Self {
         let mut orphans = Self::default();
         let station = |vni| StationKey {
             vni,
@@ -281,14 +279,10 @@ mod tests {
     #[test]
     fn part_selects_domain_vnis_inbound_routes_orphans_and_tunnels() {
         let everything = two();
-        let hosts = |tables: Tables| Tables {
-            vteps: everything.vteps.clone(),
-            ..tables
-        };
         let mut red = Tables::default();
         add(&mut red, 1, 10, 20);
-        assert_eq!(everything.domain_scope(1, &BTreeSet::new()), hosts(red.clone()));
-        assert_eq!(everything.domain_scope(1, &[10, 99].into()), hosts(red.clone()));
+        assert_eq!(everything.domain_scope(1, &BTreeSet::new()), red);
+        assert_eq!(everything.domain_scope(1, &[10, 99].into()), red);
 
         // Domain 2 takes over domain 1's segment, so domain 1's port in it and its route into it are selected too.
         let taken = everything.domain_scope(2, &[10].into());
@@ -300,18 +294,20 @@ mod tests {
         orphaned.segments.remove(&20);
         orphaned.domains.remove(&2);
         orphaned.ports.remove(&20);
-        let part = orphaned.domain_scope(1, &BTreeSet::new());
-        let mut all = everything.clone();
-        all.segments.remove(&20);
-        all.domains.remove(&2);
-        all.ports.remove(&20);
+        assert_eq!(orphaned.domain_scope(1, &BTreeSet::new()), red);
         // Next hops become orphans only after their routes are removed.
-        all.hops.remove(&MemberKey { set: 3002, index: 0 });
-        let part = Tables {
-            hops: part.hops.into_iter().filter(|(key, _)| key.set != 3002).collect(),
-            ..part
-        };
-        assert_eq!(part, all);
+        for _ in 0..2 {
+            for operation in crate::diff::diff(&orphaned.orphans(), &Tables::default()) {
+                orphaned.update(operation);
+            }
+        }
+        assert_eq!(
+            orphaned,
+            Tables {
+                vteps: everything.vteps,
+                ..red
+            }
+        );
     }
 
     #[test]

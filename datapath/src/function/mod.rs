@@ -30,7 +30,7 @@ use crate::bpf::maps::state::MapState;
 use crate::error::Error;
 use crate::sys::grace;
 use crate::table::ids::Name;
-use crate::table::registry::{Entry, Operation, Tables};
+use crate::table::registry::{Entry, Operation};
 
 /// When a function runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -259,7 +259,7 @@ impl Functions {
     }
 
     /// Writes the domain's chains to its map entry, if it is installed, and invalidates its cached flows.
-    fn write_chains(&mut self, state: &mut MapState, number: u32) -> Result<(), Error> {
+    fn write_chains(&self, state: &mut MapState, number: u32) -> Result<(), Error> {
         let Some(domain) = state.installed.tables().domains.get(&number) else {
             return Ok(());
         };
@@ -295,11 +295,22 @@ impl Functions {
         self.record_slots(state)
     }
 
-    /// Sets the chain fields of a domain's entry in `tables`.
-    pub(crate) fn set_chains(&self, number: u32, tables: &mut Tables) {
-        if let Some(domain) = tables.domains.get_mut(&number) {
-            *domain = self.chains.with_chains(number, *domain);
+    /// Gives the entries of domains their current chains, which may have changed since the operations were planned.
+    pub(crate) fn set_chains(&self, operations: &mut [Operation]) {
+        for operation in operations {
+            if let Operation::Put(Entry::Domain(id, domain)) = operation {
+                *domain = self.chains.with_chains(*id, *domain);
+            }
         }
+    }
+
+    /// Corrects the chains in a domain's installed entry.
+    pub(crate) fn link_chains(&self, state: &mut MapState, id: u32) -> Result<(), Error> {
+        let installed = state.installed.tables().domains.get(&id);
+        if installed.is_none_or(|domain| *domain == self.chains.with_chains(id, *domain)) {
+            return Ok(());
+        }
+        self.write_chains(state, id)
     }
 }
 

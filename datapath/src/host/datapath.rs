@@ -1,23 +1,19 @@
-//! Opens the datapath of this host and reports its state.
+//! Opens the datapath of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use datapath_common::Capacity;
 use datapath_common::punt::PUNT_INTERFACE;
 use membership::id::NodeId;
-use overlay::fact::Binding;
-use overlay::forwarding::Forwarding;
-use overlay::name::{DomainName, EndpointName};
-use overlay::object::domain::{DefaultPolicy, Encapsulation};
-use tokio::time::Instant;
-use tracing::{info, warn};
+use overlay::name::DomainName;
+use tracing::info;
 
 use super::bgp::Bgp;
 use super::edge::Edges;
 use super::evpn::Shadows;
-use super::incremental::LocalStations;
+use super::reader::Reader;
 use super::refresh::Refresh;
-use super::status::{self, CountsCache, Status};
+use super::reservations::Reservations;
 use super::upgrade::Upgrade;
 use crate::bpf::attach::Stubs;
 use crate::bpf::bpffs::{self, Pins};
@@ -27,22 +23,19 @@ use crate::bpf::load::{Loaded, load};
 use crate::bpf::maps::set_incompatible_aside;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::punt::Punts;
-use crate::bpf::service::{PortId, ServiceDrops, ServiceReceiver, ServiceSender};
+use crate::bpf::service::{PortId, ServiceReceiver, ServiceSender};
 use crate::config::Config;
 use crate::diff::diff;
+use crate::diff::plan::Stations;
 use crate::encryption::EncryptedTunnels;
 use crate::error::Error;
 use crate::function::Functions;
 use crate::function::steps::Steps;
 use crate::lower::LocalVtep;
-use crate::monitor::audits::AuditCount;
-use crate::monitor::drops::{self, DropCount};
 use crate::monitor::poll::Monitors;
-use crate::monitor::quotas;
-use crate::port::binding::{HostInterfaces, Waiting};
 use crate::port::setup::Ports;
-use crate::sys::events::{LINKS, NEIGHBOURS, ROUTES};
-use crate::sys::links::{Owner, is_unfinished, owner_of};
+use crate::sys::events::ALL;
+use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
 use crate::table::ids::Name;
 use crate::underlay::interfaces::{Underlay, UnderlayMtu};
@@ -52,7 +45,7 @@ use crate::underlay::interfaces::{Underlay, UnderlayMtu};
 pub struct Datapath {
     pub(crate) node: NodeId,
     pub(crate) local: LocalVtep,
-    kernel: KernelFeatures,
+    pub(super) kernel: KernelFeatures,
     pub(crate) capacity: Capacity,
     pub(crate) stubs: Stubs,
     pub(crate) state: MapState,
@@ -65,15 +58,15 @@ pub struct Datapath {
     pub(crate) bgp: Bgp,
     pub(crate) shadows: Shadows,
     /// The local FDB entries of each domain whose last update succeeded, for incremental updates.
-    pub(crate) local_stations: BTreeMap<DomainName, LocalStations>,
+    pub(crate) local_stations: BTreeMap<DomainName, Stations>,
     pub(crate) netlink: Netlink,
-    /// The latest snapshot of the host's interfaces.
+    /// The host's interfaces, which `links` keeps up to date.
     pub(crate) links: BTreeMap<u32, Link>,
     pub(crate) underlay: Underlay,
     pub(crate) encryption: EncryptedTunnels,
     pub(crate) monitors: Monitors,
-    counts_cache: CountsCache,
-    pub(crate) service_drops: ServiceDrops,
+    pub(super) reader: Reader,
+    pub(super) reservations: Reservations,
     pub(crate) refresh: Refresh,
 }
 
@@ -101,10 +94,11 @@ impl Datapath {
             strict_vxlan: config.strict_vxlan,
         };
         let Loaded { maps, ebpf } = load(&pins, &kernel, local, capacity)?;
-        let succession = Upgrade::begin(&pins)?;
+        let upgrade = Upgrade::begin(&pins)?;
         let mut datapath = Self {
             node: config.node,
             local,
+            reader: Reader::new(maps.handles.clone(), pins.clone()),
             steps: Steps::open(&ebpf, &maps, &pins)?,
             stubs: Stubs {
                 ebpf,
@@ -117,7 +111,7 @@ impl Datapath {
             kernel,
             capacity,
             state: MapState::read(maps)?,
-            upgrade: succession,
+            upgrade,
             functions: Functions::default(),
             ports: Ports::default(),
             edges: Edges::default(),
@@ -129,8 +123,7 @@ impl Datapath {
             underlay: Underlay::default(),
             encryption: EncryptedTunnels::default(),
             monitors: Monitors::default(),
-            counts_cache: CountsCache::default(),
-            service_drops: ServiceDrops::default(),
+            reservations: Reservations::default(),
             refresh: Refresh::subscribe()?,
         };
         datapath.clean_up()?;
@@ -143,76 +136,12 @@ impl Datapath {
         datapath.adopt_shadows();
         datapath.activate_unless_upgrading()?;
         datapath.device_setup().reconcile(true).await?;
-        datapath.sync_with_kernel(LINKS | ROUTES | NEIGHBOURS).await?;
+        datapath.refresh.pending = ALL;
+        datapath.sync_with_kernel().await?;
         // The caller applies all domains after opening anyway.
         datapath.refresh.changed = false;
+        datapath.publish_status();
         Ok(datapath)
-    }
-
-    /// Removes a domain from this host. It must be cheap if nothing is installed, because any node can publish records
-    /// for thousands of nonexistent domains.
-    pub async fn remove(&mut self, domain: &DomainName) -> Result<(), Error> {
-        if !self.may_have(domain) {
-            return Ok(());
-        }
-        let nothing = Forwarding {
-            domain: domain.clone(),
-            zone: Default::default(),
-            default_policy: DefaultPolicy::Deny,
-            encapsulation: Encapsulation::default(),
-            encryption: Default::default(),
-            networks: BTreeMap::new(),
-            routers: BTreeMap::new(),
-            rules: Vec::new(),
-            ports: BTreeMap::new(),
-            stations: BTreeMap::new(),
-            hosts: BTreeMap::new(),
-            conditions: BTreeMap::new(),
-            names: BTreeMap::new(),
-            edge: Default::default(),
-            chains: Default::default(),
-            connection_quota: None,
-        };
-        self.apply(&nothing).await.map(|_| ())
-    }
-
-    /// Checks, without changing anything, whether an endpoint's interface or namespace is usable. Returns `None` if it
-    /// is, or else the reason and a remedy; `apply` would leave such a port waiting. The future does not borrow the
-    /// datapath.
-    pub fn check(
-        &self,
-        domain: &DomainName,
-        endpoint: &EndpointName,
-        binding: &Binding,
-    ) -> impl Future<Output = Result<Option<String>, Error>> + Send + use<> {
-        let (node, underlay, binding) = (self.node, self.underlay.interfaces.clone(), binding.clone());
-        let name = Name {
-            domain: domain.clone(),
-            endpoint: Some(endpoint.clone()),
-        };
-        let own = self.state.ids.id(&name);
-        let mut taken = self.taken_interfaces(0);
-        taken.retain(|ifindex, _| {
-            let port = self.state.installed.tables().ports.get(ifindex);
-            port.map(|port| port.endpoint) != own
-        });
-        let (domain, endpoint) = (domain.clone(), endpoint.clone());
-        async move {
-            let netlink = Netlink::connect()?;
-            let surroundings = HostInterfaces {
-                links: &netlink.links().await?,
-                addresses: netlink.addresses().await?,
-                underlay: &underlay,
-                taken,
-            };
-            let owner = Owner {
-                node,
-                domain: &domain,
-                endpoint: &endpoint,
-            };
-            let checked = surroundings.check_inside(&netlink, owner, &binding).await;
-            Ok(checked.err().map(|Waiting(text)| text))
-        }
     }
 
     /// Whether a domain may have map entries or a veth on this host.
@@ -257,7 +186,7 @@ impl Datapath {
 
     pub(crate) fn service_sender(&self) -> Result<ServiceSender, Error> {
         let settings = self.state.maps.settings()?.ok_or(Error::Part("SETTINGS"))?;
-        ServiceSender::open(&self.stubs.ebpf, settings.mark, self.service_drops.clone())
+        ServiceSender::open(&self.stubs.ebpf, settings.mark, self.reader.service_drops.clone())
     }
 
     /// The port that is programmed on an interface.
@@ -271,64 +200,10 @@ impl Datapath {
         })
     }
 
-    /// The drop counters, summed over CPUs. They include the kernel's drops on our interfaces, which are about a second
-    /// old.
-    pub fn drops(&self) -> Result<Vec<DropCount>, Error> {
-        let counts = self.state.maps.drops()?;
-        Ok(counts
-            .into_iter()
-            .chain(self.monitors.link_drops.counts())
-            .chain(self.service_drops.lock().clone())
-            .map(|(key, count)| drops::named(key, count, &self.state.ids))
-            .collect())
-    }
-
-    /// The audit rule counters of the domains applied since `open`, summed over CPUs. A domain's ingress or egress
-    /// counters restart from zero when the rules of that direction change.
-    pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
-        let counts = self.state.maps.audits()?;
-        Ok(self
-            .monitors
-            .audit_rules
-            .named(&counts, &self.state.ids, self.state.installed.tables()))
-    }
-
     /// The MTU of the interfaces that tunnel packets leave through, or would if there were peers. Fails with
     /// [`Error::Address`] if no interface has a local tunnel address.
     pub fn underlay_mtu(&self) -> Result<UnderlayMtu, Error> {
         self.underlay.mtu.map_err(Error::Address)
-    }
-
-    /// Reports the state of the datapath.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let hooks = status::hooks(&self.stubs.pins, &self.links)
-            .inspect_err(|error| warn!(error = error.with_causes(), "cannot read what is attached"))
-            .unwrap_or_default();
-        let counts = self
-            .counts_cache
-            .counts(&self.state.maps, Instant::now())
-            .inspect_err(|error| warn!(error = error.with_causes(), "cannot count connections"))
-            .unwrap_or_default();
-        let underlay = self
-            .underlay
-            .interfaces
-            .iter()
-            .filter_map(|ifindex| self.links.get(ifindex));
-        Status {
-            kernel: self.kernel.release.clone(),
-            hooks,
-            fallbacks: self.kernel.fallbacks(),
-            underlay: underlay.map(|link| (link.name.clone(), link.mtu)).collect(),
-            devices: self.underlay.devices.status(),
-            self_test: self.monitors.offload_test.add_to(self.monitors.self_tests.status()),
-            counts,
-            capacity: self.capacity.0,
-            fullest_quota: quotas::fullest(&self.state, self.capacity)
-                .inspect_err(|error| warn!(error = error.with_causes(), "cannot read the connection quotas"))
-                .unwrap_or_default(),
-            waits: self.upgrade_pending_for(),
-        }
     }
 
     /// Removes orphaned entries and those of unknown domains. Also invalidates the flow cache, because the last daemon
@@ -349,6 +224,8 @@ impl Datapath {
 
 #[cfg(test)]
 mod tests {
+    use overlay::forwarding::Forwarding;
+
     use super::*;
 
     /// The futures must be `Send`, because the daemon may poll them on any runtime thread.

@@ -4,19 +4,24 @@
 //! Other maps are rewritten immediately, except for a function whose program the kernel has freed. Maps that the eBPF
 //! programs write are not checked.
 
-use tracing::warn;
+use std::thread::{self, JoinHandle};
+
+use tracing::{info, warn};
 
 use super::datapath::Datapath;
 use crate::bpf::load;
+use crate::diff::installed::Installed;
 use crate::error::Error;
+use crate::table::registry::Tables;
 
 /// Number of periodic checks between two verifications of all tables.
 const VERIFY_TICKS: u32 = 60;
 
-/// Counts the periodic checks since the last verification.
 #[derive(Debug, Default)]
 pub(crate) struct DriftCheck {
+    /// The periodic checks since the last verification.
     pub(super) ticks: u32,
+    reading: Option<JoinHandle<Result<Tables, Error>>>,
 }
 
 impl Datapath {
@@ -26,7 +31,11 @@ impl Datapath {
         if self.state.needs_read_back {
             return Ok(Vec::new());
         }
-        let mut found = self.state.maps.read()?.differing(self.state.installed.tables());
+        self.repair(self.state.maps.read()?.differing(self.state.installed.tables()))
+    }
+
+    /// Checks the other maps. `found` has the domain tables that differ.
+    fn repair(&mut self, mut found: Vec<&'static str>) -> Result<Vec<&'static str>, Error> {
         found.extend(self.steps.drifted(&self.state.maps)?.then_some("STEP_BINDINGS"));
         if !found.is_empty() {
             self.state.needs_read_back = true;
@@ -40,14 +49,47 @@ impl Datapath {
         Ok(found)
     }
 
-    /// Called on every periodic check. Verifies only once in `VERIFY_TICKS` calls, because that reads all tables.
-    pub(crate) fn verify_if_due(&mut self) {
-        self.refresh.verify.ticks += 1;
-        if self.refresh.verify.ticks < VERIFY_TICKS {
-            return;
+    /// If the installed state is unknown, reads it back from the maps and invalidates the flow cache. Every domain then
+    /// needs a full update.
+    pub(crate) fn recover(&mut self) -> Result<(), Error> {
+        self.state.needs_read_back |= self.reservations.remove_ended();
+        if self.state.needs_read_back {
+            info!("reading back what is installed");
+            self.state.installed = Installed::new(self.state.maps.read()?);
+            self.state.maps.bump_all()?;
+            self.edges.protected = None;
+            self.local_stations.clear();
+            self.reservations.mark_read_back();
+            self.find_functions()?;
+            self.state.needs_read_back = false;
         }
-        self.refresh.verify.ticks = 0;
-        match self.verify() {
+        Ok(())
+    }
+
+    /// Called on every periodic check. The tables are read on another thread, and again here only if they seem to differ.
+    pub(crate) fn verify_if_due(&mut self) {
+        let check = &mut self.refresh.verify;
+        check.ticks = (check.ticks + 1) % VERIFY_TICKS;
+        if check.ticks == 0 && check.reading.is_none() {
+            let maps = self.state.maps.handles.clone();
+            self.state.installed.journal = Some(Vec::new());
+            check.reading = thread::Builder::new().spawn(move || maps.read()).ok();
+            // Some changes of an interface that is down have no notification.
+            self.refresh.links_are_stale = true;
+        }
+        let Some(reading) = check.reading.take_if(|reading| reading.is_finished()) else {
+            return;
+        };
+        let mut tables = reading.join().ok().and_then(Result::ok).unwrap_or_default();
+        for operation in self.state.installed.journal.take().into_iter().flatten() {
+            tables.update(operation);
+        }
+        let is_intact = tables == *self.state.installed.tables();
+        match if is_intact {
+            self.repair(Vec::new())
+        } else {
+            self.verify()
+        } {
             Ok(differing) if differing.is_empty() => {}
             Ok(differing) => warn!(tables = ?differing, "eBPF maps were modified externally: repairing them"),
             Err(error) => warn!(error = error.with_causes(), "cannot read the tables back"),

@@ -17,7 +17,7 @@ use crate::bpf::attach::Hook;
 use crate::bpf::resizable::Usage;
 use crate::diff::edge::diff;
 use crate::error::Error;
-use crate::lower::edge::{LocalEdge, LoweredEdge};
+use crate::lower::edge::LoweredEdge;
 use crate::lower::host_routes::{Host, shares};
 use crate::monitor::gateway::GatewayMonitor;
 use crate::monitor::nat_gc::inbound::{self, InboundConnection};
@@ -30,7 +30,7 @@ use crate::table::registry::{Entry, Key, Operation, Prefix, Tables};
 
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
-    domains: BTreeMap<DomainName, Arc<LoweredEdge>>,
+    pub(super) domains: BTreeMap<DomainName, Arc<LoweredEdge>>,
     /// The same data, shared with NAT garbage collection.
     shared: SharedEdges,
     /// The interfaces of the host's routes. Until they are known, no hook is detached.
@@ -43,11 +43,15 @@ impl Datapath {
     /// Reprograms only a domain's load balancers.
     pub fn set_health(&mut self, domain: &DomainName, health: Health) -> Result<(), Error> {
         self.recover()?;
-        let Some(mut local) = self.edges.domains.get(domain).map(|it| it.local.clone()) else {
+        let Some(mut edge) = self.edges.domains.get(domain).cloned() else {
             return Ok(());
         };
-        local.edge.health = health;
-        self.write_edge(domain, local).map(drop)
+        if edge.local.edge.health != health {
+            let mut local = edge.local.clone();
+            local.edge.health = health;
+            edge = local.lower().into();
+        }
+        self.write_edge(domain, &edge).map(drop)
     }
 
     /// Replaces the live state of all gateways.
@@ -111,7 +115,8 @@ impl Datapath {
     }
 
     /// Programs a domain's gateways and load balancers. Returns the number of map operations.
-    pub(crate) async fn apply_edge(&mut self, domain: &DomainName, local: LocalEdge) -> Result<usize, Error> {
+    pub(crate) async fn apply_edge(&mut self, domain: &DomainName, edge: &Arc<LoweredEdge>) -> Result<usize, Error> {
+        let local = &edge.local;
         let (empty, nodes) = (
             local.edge.is_empty(),
             (!local.edge.gateways.is_empty()).then(|| local.edge.node_addresses.clone()),
@@ -127,7 +132,7 @@ impl Datapath {
                 }
             })?;
         }
-        let written = self.write_edge(domain, local);
+        let written = self.write_edge(domain, edge);
         if empty {
             self.edges.domains.remove(domain);
         }
@@ -141,11 +146,8 @@ impl Datapath {
         written
     }
 
-    fn write_edge(&mut self, domain: &DomainName, local: LocalEdge) -> Result<usize, Error> {
-        if self.edges.domains.get(domain).is_none_or(|it| it.local != local) {
-            self.edges.domains.insert(domain.clone(), local.lower().into());
-        }
-        let lowered = &self.edges.domains[domain];
+    fn write_edge(&mut self, domain: &DomainName, lowered: &Arc<LoweredEdge>) -> Result<usize, Error> {
+        self.edges.domains.insert(domain.clone(), lowered.clone());
         self.edges.shared.set(lowered);
         let written = self.state.maps.write_edge(lowered, &mut self.state.installed);
         self.state.needs_read_back |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));

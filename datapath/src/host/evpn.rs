@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use overlay::forwarding::{Forwarding, Location, Segment};
+use overlay::forwarding::{Forwarding, Segment};
 use overlay::name::{DomainName, Vni};
 use overlay::view::evpn::EvpnRoutes;
 use tracing::warn;
 
 use super::datapath::Datapath;
+use crate::diff::plan::Stations;
 use crate::error::Error;
 use crate::evpn::{Announcements, EvpnStatus, Shadow, devices};
 use crate::table::tables::address;
@@ -21,6 +22,10 @@ pub(crate) struct Shadows {
 }
 
 impl Shadows {
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         self.by_vni.values().any(Shadow::is_waiting)
     }
@@ -51,12 +56,12 @@ impl Datapath {
         self.shadows.by_vni = found.map(|(vni, domain)| (vni, Shadow::new(domain))).collect();
     }
 
-    /// Announces a domain's local endpoints. `wanted` must have all local FDB entries.
-    pub(super) async fn announce_by_evpn(&mut self, wanted: &Forwarding) -> Result<(), Error> {
+    /// Announces a domain's local endpoints.
+    pub(super) async fn announce_by_evpn(&mut self, wanted: &Forwarding, local: &Stations) -> Result<(), Error> {
         let announcements = wanted
             .networks
             .values()
-            .filter_map(|it| Some((it.vni, announcements(wanted, it)?)));
+            .filter_map(|it| Some((it.vni, announcements(wanted, local, it)?)));
         let (announcements, shadows) = (BTreeMap::from_iter(announcements), &mut self.shadows.by_vni);
         let ended = shadows
             .iter()
@@ -121,13 +126,10 @@ impl Datapath {
 }
 
 /// `None` unless the segment uses EVPN and has a local port. A standby port counts, so that a migration finds the routes.
-fn announcements(wanted: &Forwarding, segment: &Segment) -> Option<Announcements> {
+fn announcements(wanted: &Forwarding, local: &Stations, segment: &Segment) -> Option<Announcements> {
     let stretch = segment.stretch.as_ref()?;
     wanted.ports.values().find(|it| it.vni == segment.vni)?;
-    let local = wanted
-        .stations
-        .iter()
-        .filter(|((vni, _), it)| *vni == segment.vni && it.place == Location::Here);
+    let local = local.iter().filter(|((vni, _), _)| *vni == segment.vni);
     let endpoints = local.map(|((_, mac), station)| {
         let held = station
             .prefixes

@@ -12,16 +12,18 @@ use datapath_common::Peer;
 use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
 
-use super::apply::{domain_operations, release_ids};
+use super::ids::release_ids;
 use crate::bpf::maps::Maps;
 use crate::config::Config;
 use crate::diff::installed::Installed;
+use crate::diff::plan::Target;
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::lower::{Inputs, Interface, LocalVtep, Tunnels, lower};
+use crate::lower::{Interface, LocalVtep, Tunnels};
 use crate::monitor::audits::{AuditCount, AuditRules};
 use crate::monitor::drops::{self, DropCount};
 use crate::table::ids::{LocalIds, Name};
+use crate::table::registry::Operation;
 use crate::table::set_ids::SetIds;
 
 /// Writes domains into the maps of a loaded object, and tracks their content.
@@ -69,27 +71,33 @@ impl MapWriter {
         interfaces: &BTreeMap<EndpointName, Interface>,
         route: impl Fn(IpAddr, IpAddr) -> Peer,
     ) -> Result<usize, Error> {
-        let (numbers, fresh) = self.ids.assign(wanted);
+        let (ids, fresh) = self.ids.assign(wanted);
         self.maps.put_ids(&fresh).map_err(|stopped| stopped.error)?;
-        let vnis = wanted.networks.values().map(|segment| segment.vni.get()).collect();
-        let mine = self.installed.tables().domain_scope(numbers.domain, &vnis);
-        let tunnels = self.tunnels(wanted, &mine.peers, route);
-        let inputs = Inputs {
-            ids: &numbers,
+        let tunnels = self.tunnels(wanted, &self.installed.tables().peers, route);
+        let target = Target {
+            wanted,
+            change: None,
+            ids: &ids,
             interfaces,
             tunnels: &tunnels,
-            installed: &mine,
-            all_installed: self.installed.tables(),
-            set_ids: &mut self.set_ids,
         };
-        let mut tables = lower(wanted, inputs);
-        let edge = self
-            .maps
-            .write_edge(&LocalEdge::new(wanted, &numbers, &tunnels).lower(), &mut self.installed)?;
-        let operations = domain_operations(&self.installed, &mine, &mut tables);
-        self.maps.apply(&operations, &mut self.installed)?;
-        self.audit_rules.set(wanted);
-        Ok(operations.len() + edge)
+        let plan = target
+            .snapshot(&self.installed)
+            .and_then(|before| target.plan(before, self.set_ids.clone()));
+        let plan = plan.ok_or_else(|| Error::Whole(wanted.domain.clone()))?;
+        let edge = LocalEdge::new(wanted, &ids, &tunnels).lower();
+        let operations = self.write(&self.installed.tunnel_additions(&tunnels))?
+            + self.maps.write_edge(&edge, &mut self.installed)?
+            + self.write(&plan.operations)?
+            + self.write(&self.installed.tunnel_removals(tunnels.peers.into_keys()))?;
+        self.audit_rules.set(wanted, ids.domain);
+        Ok(operations)
+    }
+
+    fn write(&mut self, operations: &[Operation]) -> Result<usize, Error> {
+        self.maps
+            .apply(operations, &mut self.installed)
+            .map(|()| operations.len())
     }
 
     fn tunnels(
@@ -127,13 +135,13 @@ impl MapWriter {
         let counts = self.maps.drops()?;
         Ok(counts
             .into_iter()
-            .map(|(key, count)| drops::named(key, count, &self.ids))
+            .map(|(key, count)| drops::named(key, count, |id| self.maps.name(id)))
             .collect())
     }
 
     /// The audit rule counters, summed over CPUs. They restart when the rules of their direction change.
     pub fn audits(&self) -> Result<Vec<AuditCount>, Error> {
         let counts = self.maps.audits()?;
-        Ok(self.audit_rules.named(&counts, &self.ids, self.installed.tables()))
+        Ok(self.audit_rules.named(&counts, |id| self.maps.domain(id)))
     }
 }

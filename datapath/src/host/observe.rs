@@ -1,14 +1,11 @@
 //! Turns tracing, capturing and flow logging on and off.
 
-use std::collections::BTreeMap;
-
 use datapath_common::observe::{OBSERVE_CAPTURE, OBSERVE_FLOWS, OBSERVE_TRACE};
 use overlay::name::DomainName;
 
 use super::datapath::Datapath;
 use crate::error::Error;
 use crate::monitor::observe::{FlowEvents, Observer};
-use crate::monitor::quotas;
 use crate::table::ids::Name;
 
 impl Datapath {
@@ -42,11 +39,6 @@ impl Datapath {
             .domains
             .get(&id)
             .map(|it| (id, [it.egress, it.ingress]))
-    }
-
-    /// The number of established connections of each domain.
-    pub fn connections_by_domain(&self) -> Result<BTreeMap<DomainName, u64>, Error> {
-        quotas::by_domain(&self.state)
     }
 
     pub(super) fn set_flag(&mut self, flag: u32, on: bool) -> Result<(), Error> {

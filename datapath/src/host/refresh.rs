@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use datapath_common::{KERNEL_DEVICE_BLOCKED, Peer};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::warn;
 
 use super::datapath::Datapath;
@@ -13,7 +13,7 @@ use crate::bpf::attach::Hook;
 use crate::error::Error;
 use crate::monitor::poll::HostState;
 use crate::port;
-use crate::sys::events::{Events, LINKS, NEIGHBOURS, ROUTES};
+use crate::sys::events::{ALL, ANY_LINK, Events, LINKS, NEIGHBOURS, ROUTES};
 use crate::sys::netlink::Netlink;
 use crate::table::registry::{Entry, Operation};
 use crate::table::tables::ip;
@@ -27,18 +27,21 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// slice of conntrack GC.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A flag in `Refresh::pending`, next to the event flags: the periodic check is due.
-const POLL_DUE: u8 = 8;
+const POLL_DUE: u8 = 16;
+/// A flag without work of its own, which only ends [`Datapath::wakeup`].
+const WAKE: u8 = 32;
 /// Number of periodic checks between two lookups of all routes. No event reports a learned path MTU.
 const REROUTE_TICKS: u32 = 10;
 
 /// Kernel events and timers that wait to be handled.
 #[derive(Debug)]
 pub(crate) struct Refresh {
-    events: Events,
-    /// The timer of the periodic check.
-    poll_timer: Interval,
+    pub(super) events: Events,
+    /// The notifications do not tell all that has happened to the interfaces.
+    pub(super) links_are_stale: bool,
+    next_poll: Instant,
     /// Unhandled events; kept when `changed` is cancelled.
-    pending: u8,
+    pub(super) pending: u8,
     /// The earliest time to handle them, which coalesces bursts.
     debounce_until: Instant,
     pub(crate) verify: DriftCheck,
@@ -48,11 +51,10 @@ pub(crate) struct Refresh {
 
 impl Refresh {
     pub(crate) fn subscribe() -> Result<Self, Error> {
-        let mut looks = tokio::time::interval(POLL_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
             events: Events::subscribe()?,
-            poll_timer: looks,
+            links_are_stale: false,
+            next_poll: Instant::now(),
             pending: 0,
             debounce_until: Instant::now(),
             verify: DriftCheck::default(),
@@ -79,21 +81,48 @@ impl Datapath {
     /// Resolves when [`Self::handle_events`] has work to do. Cancel-safe: pending events and timers survive
     /// cancellation.
     pub async fn events_pending(&mut self) {
-        while !self.refresh.changed {
-            self.refresh.pending |= self.refresh.events.take();
-            if self.refresh.pending != 0 {
-                return tokio::time::sleep_until(self.refresh.debounce_until).await;
+        self.wakeup().await;
+    }
+
+    /// Like [`Self::events_pending`], but others can use the datapath meanwhile.
+    pub fn wakeup(&self) -> impl Future<Output = ()> + use<> {
+        let Refresh {
+            changed,
+            pending,
+            next_poll,
+            debounce_until,
+            ..
+        } = self.refresh;
+        let event = self.refresh.events.wait();
+        async move {
+            if changed {
+                return;
             }
-            self.wait().await;
+            if pending == 0 {
+                let _poll_due = timeout_at(next_poll, event).await;
+            }
+            sleep_until(debounce_until).await;
+        }
+    }
+
+    /// Ends a running [`Self::wakeup`] if an update has left work for it.
+    pub(super) fn wake_if_needed(&self) {
+        if self.refresh.changed || self.refresh.pending != 0 || self.shadows.has_changes() {
+            self.refresh.events.raise(WAKE);
         }
     }
 
     /// Handles the pending events, and returns whether the caller must `apply` all domains (see [`Datapath::changed`]).
     /// Cancelling it restarts the work from the beginning, so a busy caller should let it finish.
     pub async fn handle_events(&mut self) -> bool {
-        let pending = self.refresh.pending;
-        if pending != 0 {
-            let rest = match self.sync_with_kernel(pending).await {
+        self.refresh.pending |= self.refresh.events.take();
+        if self.refresh.next_poll <= Instant::now() {
+            self.refresh.next_poll = Instant::now() + POLL_INTERVAL;
+            self.refresh.pending |= POLL_DUE;
+            self.refresh.changed |= self.ports.watch.namespace_differs();
+        }
+        if self.refresh.pending != 0 {
+            let rest = match self.sync_with_kernel().await {
                 Ok(()) => {
                     self.refresh.pending = 0;
                     DEBOUNCE
@@ -105,6 +134,7 @@ impl Datapath {
                 }
             };
             self.refresh.debounce_until = Instant::now() + rest;
+            self.publish_status();
         }
         if self.refresh.changed {
             self.ports.outdated = self.ports.cached.keys().cloned().collect();
@@ -144,14 +174,16 @@ impl Datapath {
             .remove_stale(&self.links, Hook::FromUnderlay, &self.underlay.interfaces)
     }
 
-    /// Updates underlay interfaces, routes and next hops for the event flags in `happened`. The domains' tables are not
-    /// changed.
-    pub(crate) async fn sync_with_kernel(&mut self, mut happened: u8) -> Result<(), Error> {
+    /// Updates underlay interfaces, routes and next hops for the pending events. The domains' tables are not changed.
+    pub(crate) async fn sync_with_kernel(&mut self) -> Result<(), Error> {
         self.reconnect()?;
         self.recover()?;
-        if happened & LINKS != 0 {
-            self.links = self.netlink.links().await?;
+        self.refresh_links().await?;
+        let mut happened = self.refresh.pending;
+        if happened & (LINKS | ANY_LINK) != 0 {
             self.refresh.changed |= self.ports.watch.differs(&self.links);
+        }
+        if happened & LINKS != 0 {
             self.device_setup().reconcile(false).await?;
         }
         if happened & POLL_DUE != 0 {
@@ -160,7 +192,7 @@ impl Datapath {
                 KERNEL_DEVICE_BLOCKED,
                 !self.monitors.self_tests.status().problems.is_empty(),
             )?;
-            self.steps.collect(&self.state)?;
+            self.steps.collect(&self.state, self.reservations.local_ids())?;
             if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
                 happened |= ROUTES;
                 if let Err(error) = port::host::repair(&self.netlink, &mut self.ports.host_port).await {
@@ -204,7 +236,8 @@ impl Datapath {
     /// Makes [`Self::changed`] recheck everything as soon as possible.
     pub(crate) fn schedule_full_check(&mut self) {
         self.underlay.devices.retry_soon();
-        self.refresh.pending |= LINKS | ROUTES | NEIGHBOURS | POLL_DUE;
+        self.refresh.pending |= POLL_DUE;
+        self.refresh.events.raise(ALL);
     }
 
     async fn poll(&mut self) {
@@ -254,21 +287,5 @@ impl Datapath {
             self.underlay.routes_in_sync = false;
         }
         Ok(())
-    }
-
-    async fn wait(&mut self) {
-        if self.stubs.attached.is_empty() && !self.ports.watch.has_namespaces() {
-            return self.refresh.events.wait().await;
-        }
-        // The interval timer keeps its deadline if this future is cancelled.
-        tokio::select! {
-            () = self.refresh.events.wait() => {}
-            _ = self.refresh.poll_timer.tick() => {
-                self.refresh.pending |= POLL_DUE;
-                if self.ports.watch.namespace_differs() {
-                    self.refresh.pending |= LINKS;
-                }
-            }
-        }
     }
 }

@@ -1,6 +1,5 @@
 //! The status report of the datapath.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,12 +9,11 @@ use datapath_common::{
 use tokio::time::Instant;
 
 use crate::bpf::bpffs::{Pins, entries, parse_hook};
-use crate::bpf::maps::Maps;
+use crate::bpf::maps::Handles;
 use crate::error::Error;
 use crate::monitor::conntrack_gc;
 use crate::monitor::quotas::QuotaUse;
 use crate::monitor::selftest::SelfTest;
-use crate::sys::netlink::Link;
 use crate::underlay::device::Device;
 
 /// The state of the datapath.
@@ -68,7 +66,7 @@ pub(crate) struct CountsCache(Mutex<Option<(Instant, Counts)>>);
 
 impl CountsCache {
     /// Returns the cached counts, recounting if they have expired.
-    pub(crate) fn counts(&self, maps: &Maps, now: Instant) -> Result<Counts, Error> {
+    pub(crate) fn counts(&self, maps: &Handles, now: Instant) -> Result<Counts, Error> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, counts)) = *last
             && now.duration_since(at) < COUNTS_TTL
@@ -81,7 +79,7 @@ impl CountsCache {
     }
 }
 
-impl Maps {
+impl Handles {
     fn count_traffic(&self, now: u32) -> Result<Counts, Error> {
         let is_live = |connection: &Connection| !conntrack_gc::is_expired(*connection, now);
         let audits = self.audits()?;
@@ -116,13 +114,14 @@ pub struct Hook {
 }
 
 /// The pinned hooks of existing interfaces.
-pub(crate) fn hooks(pins: &Pins, links: &BTreeMap<u32, Link>) -> Result<Vec<Hook>, Error> {
+pub(crate) fn hooks(pins: &Pins) -> Result<Vec<Hook>, Error> {
     let pinned = entries(&pins.hooks())?;
     Ok(pinned
         .iter()
         .filter_map(|pin| {
             let (ifindex, hook, mechanism) = parse_hook(pin)?;
-            let interface = links.get(&ifindex)?.name.clone();
+            let name = nix::net::if_::if_indextoname(ifindex).ok();
+            let interface = name.filter(|name| !name.is_empty())?.to_string_lossy().into_owned();
             Some(Hook {
                 interface,
                 program: hook.program(),

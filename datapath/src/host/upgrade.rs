@@ -38,7 +38,7 @@ const COPY_PASSES_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     /// When this build started waiting for the cutover; `None` if it is active.
-    pending: Option<Instant>,
+    pub(super) pending: Option<Instant>,
     /// The former build's tunnels, whose IDs this build keeps.
     pub(crate) former_tunnels: BTreeMap<u32, Peer>,
 }
@@ -90,6 +90,7 @@ impl Datapath {
         self.steps.former.clear();
         info!("took over from a build with other tables");
         self.schedule_full_check();
+        self.publish_status();
         self.find_functions()
     }
 

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use overlay::forwarding::{Forwarding, Segment};
 
 use super::migration::covers;
-use crate::bpf::maps::Maps;
+use crate::bpf::maps::Handles;
 use crate::error::Error;
 use crate::monitor::nat_gc::{workload_of, zone_of};
 use crate::sys::map_handle::MapHandle;
@@ -60,7 +60,7 @@ pub(super) fn changes(domain: u32, installed: &Tables, wanted: &Forwarding) -> V
 }
 
 impl ZoneChange {
-    pub(super) fn apply(&self, maps: &Maps, phase: Phase) -> Result<(), Error> {
+    pub(super) fn apply(&self, maps: &Handles, phase: Phase) -> Result<(), Error> {
         for map in [&maps.connections, &maps.half_open, &maps.crowded] {
             let found = map.read_matching(|key, _| {
                 (key.domain, key.zone()) == (self.domain, self.from)

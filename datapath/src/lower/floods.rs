@@ -14,18 +14,21 @@ pub(super) fn lower(
     inputs: &mut Inputs<'_>,
     tables: &mut Tables,
 ) -> (u32, u32) {
-    let mut targets = ports(wanted, segment, inputs);
+    let installed = inputs.installed.segments.get(&segment.vni.get());
+    let old_set = installed
+        .filter(|segment| segment.domain == inputs.ids.domain)
+        .map(|segment| segment.flood);
+    let old_targets = old_set.map(|set| inputs.installed.targets_of(set)).unwrap_or_default();
+    let is_kept = |target: &FloodTarget| target.kind == FLOOD_PORT && inputs.kept_ports.contains(&target.target);
+    let mut targets = Vec::from_iter(old_targets.iter().copied().filter(is_kept));
+    targets.extend(ports(wanted, segment, inputs));
     targets.extend(hosts(segment, inputs));
-    targets.sort_unstable();
+    targets.sort();
     if targets.is_empty() {
         return (0, 0);
     }
-    let installed = inputs.installed.segments.get(&segment.vni.get());
-    let kept = installed
-        .filter(|segment| segment.domain == inputs.ids.domain)
-        .map(|segment| segment.flood)
-        .filter(|set| inputs.installed.targets_of(*set) == targets);
-    let set = kept.unwrap_or_else(|| inputs.allocate_set_id());
+    let kept = old_set.filter(|_| old_targets == targets);
+    let set = kept.unwrap_or_else(|| inputs.set_ids.allocate());
     let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
     let members = (0..)
         .zip(targets)

@@ -22,17 +22,16 @@ pub(crate) mod steps;
 mod tests;
 mod tunnels;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use datapath_common as map;
 use overlay::forwarding::{FdbEntry, Forwarding, Segment};
 use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::{Encapsulation, Encryption};
+pub(crate) use tunnels::{LocalVtep, Tunnels};
 
 use self::policy::Extent;
-pub(crate) use tunnels::{LocalVtep, Tunnels, keep_tunnels_of};
-
 use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
 use crate::table::set_ids::SetIds;
@@ -66,33 +65,19 @@ pub(crate) struct Inputs<'a> {
     pub(crate) tunnels: &'a Tunnels,
     /// The installed entries that an update of this domain may touch.
     pub(crate) installed: &'a Tables,
-    /// The installed entries of all domains.
-    pub(crate) all_installed: &'a Tables,
+    /// The interfaces of the domain's other ports, if only some are lowered.
+    pub(crate) kept_ports: &'a BTreeSet<u32>,
+    /// It has the domain's installed rule sets in full.
+    pub(crate) rule_sets: &'a Tables,
     pub(crate) set_ids: &'a mut SetIds,
-}
-
-impl Inputs<'_> {
-    fn allocate_set_id(&mut self) -> u32 {
-        self.set_ids.allocate(|number| self.all_installed.has_set_id(number))
-    }
 }
 
 /// Computes the tables of one domain. A port without an interface is left out, so it can neither send nor receive. An
 /// FDB entry whose host has no tunnel points to [`NO_TUNNEL`].
-pub(crate) fn lower(wanted: &Forwarding, inputs: Inputs<'_>) -> Tables {
-    lower_with(wanted, Extent::Whole(&BTreeMap::new()), inputs)
-}
-
-/// Like [`lower`], but `wanted` may have only some FDB entries. It must have all local ones.
-pub(crate) fn lower_with(wanted: &Forwarding, extent: Extent<'_>, mut inputs: Inputs<'_>) -> Tables {
-    let is_host = |number: &u32| !inputs.tunnels.external.values().any(|it| it == number);
-    let hosts = inputs.tunnels.peers.iter().filter(|(number, _)| is_host(number));
-    let vteps = hosts.map(|(number, peer)| (peer.remote, *number));
-    let mut tables = Tables {
-        peers: inputs.tunnels.peers.clone(),
-        vteps: vteps.collect(),
-        ..Tables::default()
-    };
+///
+/// `wanted` may have only some FDB entries. It must have one for each local identity.
+pub(crate) fn lower(wanted: &Forwarding, extent: Extent<'_>, mut inputs: Inputs<'_>) -> Tables {
+    let mut tables = Tables::default();
     if wanted.networks.is_empty() {
         return tables;
     }

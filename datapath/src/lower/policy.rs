@@ -118,7 +118,7 @@ impl RuleSet<'_> {
         if self.index.len() == 0 {
             return 0;
         }
-        let all = inputs.all_installed;
+        let all = inputs.rule_sets;
         let kept = match extent {
             Extent::Endpoints => Some(self.lower(installed, |it| all.rules_of(installed, it).next().is_none())),
             Extent::Whole(_) if installed == 0 => None,
@@ -127,7 +127,7 @@ impl RuleSet<'_> {
         let set = if kept.is_some() {
             installed
         } else {
-            inputs.allocate_set_id()
+            inputs.set_ids.allocate()
         };
         let mut entries = kept.unwrap_or_else(|| self.lower(set, |_| true));
         tables.groups.append(&mut entries.groups);

@@ -118,7 +118,7 @@ fn keep(number: u32, installed: &Tables, tables: &mut Tables) {
 
 /// Adds the routes under a new router ID, and returns it. Routes with the same next hops share a set.
 fn install(content: Content, inputs: &mut Inputs<'_>, tables: &mut Tables) -> u32 {
-    let number = inputs.allocate_set_id();
+    let number = inputs.set_ids.allocate();
     let mut sets: Vec<(Vec<map::Hop>, u32)> = Vec::new();
     for (mut key, target) in content {
         key.data.router = number.to_be_bytes();
@@ -143,7 +143,7 @@ fn install(content: Content, inputs: &mut Inputs<'_>, tables: &mut Tables) -> u3
                 let known = sets.iter().find(|(known, _)| *known == hops).map(|(_, set)| *set);
                 let count = u32::try_from(hops.len()).unwrap_or(u32::MAX);
                 let set = known.unwrap_or_else(|| {
-                    let set = if hops.is_empty() { 0 } else { inputs.allocate_set_id() };
+                    let set = if hops.is_empty() { 0 } else { inputs.set_ids.allocate() };
                     let members = (0..)
                         .zip(&hops)
                         .map(|(index, hop)| (map::MemberKey { set, index }, *hop));

@@ -215,10 +215,11 @@ pub(crate) fn lowered(wanted: &Forwarding, interfaces: &Interfaces, tunnels: &Tu
         interfaces,
         tunnels,
         installed,
-        all_installed: installed,
+        kept_ports: &Default::default(),
+        rule_sets: installed,
         set_ids: &mut SetIds::above(installed.highest_set_id().max(70)),
     };
-    lower(wanted, inputs)
+    lower(wanted, Extent::Whole(&BTreeMap::new()), inputs)
 }
 
 /// Lowers `wanted` on top of the `installed` tables.

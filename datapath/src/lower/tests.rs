@@ -9,7 +9,7 @@ use overlay::object::domain::DefaultPolicy;
 use super::*;
 use crate::lower::sim::{
     LOCAL_MAC, REMOTE_MAC, ROUTER_MAC, SEGMENT, flooding, forwarding, grouped, interfaces, ip, local_station,
-    lower_onto, lowered, mac, neighbour, peer, routed, station, station_key, to_port, tunnels, vni,
+    lower_onto, lowered, mac, neighbour, routed, station, station_key, to_port, tunnels, vni,
 };
 use crate::table::registry::Prefix;
 use crate::table::tables::{family, trie_length};
@@ -48,8 +48,6 @@ fn simple_domain_lowers_to_expected_tables() {
         segments: [(100, flooding(71, 1))].into(),
         floods: [(map::MemberKey { set: 71, index: 0 }, to_port(33, 0))].into(),
         domains: [(11, domain)].into(),
-        peers: [(5, peer("192.0.2.2"))].into(),
-        vteps: [(address(ip("192.0.2.2")), 5)].into(),
         ..Tables::default()
     };
     assert_eq!(lower_onto(&Tables::default(), &forwarding("red")), expected);
@@ -214,7 +212,6 @@ fn fdb_entry_without_tunnel_is_unreachable() {
         &Tables::default(),
     );
     assert_eq!(tables.stations[&station_key(100, REMOTE_MAC)].peer, NO_TUNNEL);
-    assert!(tables.vteps.is_empty());
 }
 
 #[test]

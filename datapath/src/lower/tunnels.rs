@@ -1,6 +1,6 @@
 //! Chooses the addresses and IDs of the tunnels to remote hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use datapath_common as map;
@@ -8,7 +8,6 @@ use membership::id::NodeId;
 use overlay::fact::Vtep;
 use overlay::forwarding::Forwarding;
 
-use crate::table::registry::Tables;
 use crate::table::tables::address;
 
 /// The tunnels to a domain's remote hosts.
@@ -103,21 +102,6 @@ fn assign_tunnel_ids(
     numbers
 }
 
-/// Copies the installed tunnels that other domains use (`others`) into one domain's desired tables, so that they are
-/// not removed.
-pub(crate) fn keep_tunnels_of(others: &BTreeSet<u32>, installed: &Tables, wanted: &mut Tables) {
-    for number in others {
-        if let Some(peer) = installed.peers.get(number) {
-            wanted.peers.entry(*number).or_insert(*peer);
-        }
-    }
-    for (remote, number) in &installed.vteps {
-        if wanted.peers.contains_key(number) {
-            wanted.vteps.entry(*remote).or_insert(*number);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,20 +151,5 @@ mod tests {
             numbers,
             [(ip("192.0.2.2"), 2), (ip("192.0.2.3"), 1), (ip("192.0.2.4"), 3)].into()
         );
-    }
-
-    #[test]
-    fn tunnels_that_another_domain_needs_stay() {
-        let far = address(ip("192.0.2.7"));
-        let gone = address(ip("192.0.2.8"));
-        let installed = Tables {
-            peers: [(7, peer("192.0.2.7")), (8, peer("192.0.2.8"))].into(),
-            vteps: [(far, 7), (gone, 8)].into(),
-            ..Tables::default()
-        };
-        let mut wanted = Tables::default();
-        keep_tunnels_of(&[7].into(), &installed, &mut wanted);
-        assert_eq!(wanted.peers, [(7, peer("192.0.2.7"))].into());
-        assert_eq!(wanted.vteps, [(far, 7)].into());
     }
 }

@@ -1,13 +1,11 @@
 //! Resolves audit rule counters to policy names.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use datapath_common::{Count, MemberKey};
+use datapath_common::{Count, Domain, MemberKey};
 use overlay::forwarding::{Action, Direction, Forwarding};
 use overlay::name::{DomainName, PolicyName};
-
-use crate::table::ids::{LocalIds, Name};
-use crate::table::registry::Tables;
 
 /// The counters of one audit rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,22 +25,37 @@ pub struct AuditCount {
     pub bytes: u64,
 }
 
-/// The installed audit rules of each domain: direction, index in the rule set, policy name and index in the policy.
-#[derive(Debug, Default)]
-pub(crate) struct AuditRules(BTreeMap<DomainName, Vec<(Direction, u32, PolicyName, u16)>>);
+/// The local ID and the installed audit rules of each domain.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AuditRules(BTreeMap<DomainName, (u32, Arc<[AuditRule]>)>);
+
+#[derive(Debug)]
+struct AuditRule {
+    direction: Direction,
+    /// Its index in the rule set.
+    index: u32,
+    policy: PolicyName,
+    /// Its index in the policy.
+    number: u16,
+}
 
 impl AuditRules {
     /// Records a domain's audit rules after they have been applied.
-    pub(crate) fn set(&mut self, wanted: &Forwarding) {
+    pub(crate) fn set(&mut self, wanted: &Forwarding, id: u32) {
         self.0.remove(&wanted.domain);
         let mut rules = Vec::new();
         for direction in [Direction::Egress, Direction::Ingress] {
             let list = wanted.rules.iter().filter(|rule| rule.direction == direction);
             let audits = (0..).zip(list).filter(|(_, rule)| rule.action == Action::Audit);
-            rules.extend(audits.map(|(index, rule)| (direction, index, rule.policy.clone(), rule.number)));
+            rules.extend(audits.map(|(index, rule)| AuditRule {
+                direction,
+                index,
+                policy: rule.policy.clone(),
+                number: rule.number,
+            }));
         }
         if !rules.is_empty() {
-            self.0.insert(wanted.domain.clone(), rules);
+            self.0.insert(wanted.domain.clone(), (id, rules.into()));
         }
     }
 
@@ -50,19 +63,18 @@ impl AuditRules {
     pub(crate) fn named(
         &self,
         counts: &BTreeMap<MemberKey, Count>,
-        numbers: &LocalIds,
-        installed: &Tables,
+        installed: impl Fn(u32) -> Option<Domain>,
     ) -> Vec<AuditCount> {
         let mut lines: BTreeMap<_, Count> = BTreeMap::new();
-        for (domain, rules) in &self.0 {
-            let name = Name {
-                domain: domain.clone(),
-                endpoint: None,
-            };
-            let Some(sets) = numbers.id(&name).and_then(|number| installed.domains.get(&number)) else {
-                continue;
-            };
-            for (direction, index, policy, number) in rules {
+        for (domain, (id, rules)) in &self.0 {
+            let Some(sets) = installed(*id) else { continue };
+            for AuditRule {
+                direction,
+                index,
+                policy,
+                number,
+            } in rules.iter()
+            {
                 let set = match direction {
                     Direction::Egress => sets.egress,
                     Direction::Ingress => sets.ingress,
@@ -89,7 +101,6 @@ impl AuditRules {
 
 #[cfg(test)]
 mod tests {
-    use datapath_common::Domain;
     use overlay::forwarding::{Peer, Protocol, Rule};
 
     use super::*;
@@ -119,12 +130,7 @@ mod tests {
             rule("web", 1, 1, Direction::Ingress, Action::Audit),
         ];
         let mut audited = AuditRules::default();
-        audited.set(&wanted);
-        let name = |domain: &str| Name {
-            domain: domain.parse().expect("a label"),
-            endpoint: None,
-        };
-        let numbers = LocalIds::from_iter([(7, name("red")), (8, name("blue"))]);
+        audited.set(&wanted, 7);
         let domain = Domain {
             flags: 0,
             slot: 0,
@@ -136,10 +142,7 @@ mod tests {
             chain_packet: 0,
             connections: 0,
         };
-        let installed = Tables {
-            domains: [(7, domain)].into(),
-            ..Tables::default()
-        };
+        let installed = |id| (id == 7).then_some(domain);
         let count = |packets| Count {
             packets,
             bytes: packets * 100,
@@ -161,11 +164,11 @@ mod tests {
             bytes: packets * 100,
         };
         assert_eq!(
-            audited.named(&counts, &numbers, &installed),
+            audited.named(&counts, installed),
             [line(Direction::Ingress, 1, 7), line(Direction::Egress, 0, 0)]
         );
         wanted.rules.clear();
-        audited.set(&wanted);
-        assert_eq!(audited.named(&counts, &numbers, &installed), []);
+        audited.set(&wanted, 7);
+        assert_eq!(audited.named(&counts, installed), []);
     }
 }

@@ -3,7 +3,7 @@
 use datapath_common::{Count, DropKey, Reason};
 use overlay::name::{DomainName, EndpointName};
 
-use crate::table::ids::LocalIds;
+use crate::table::ids::Name;
 
 /// The drop counters of one reason and endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,13 +28,13 @@ pub fn reasons() -> impl Iterator<Item = &'static str> {
 /// The name for a drop reason that a newer build counted and this one does not know.
 const UNKNOWN: &str = "unknown";
 
-pub(crate) fn named(key: DropKey, count: Count, numbers: &LocalIds) -> DropCount {
-    let endpoint = numbers.name(key.endpoint);
-    let domain = numbers.name(key.domain).or(endpoint);
+pub(crate) fn named(key: DropKey, count: Count, name_of: impl Fn(u32) -> Option<Name>) -> DropCount {
+    let endpoint = name_of(key.endpoint);
+    let domain = name_of(key.domain).or_else(|| endpoint.clone());
     DropCount {
         reason: Reason::from_number(key.reason).map_or(UNKNOWN, Reason::name),
-        domain: domain.map(|name| name.domain.clone()),
-        endpoint: endpoint.and_then(|name| name.endpoint.clone()),
+        domain: domain.map(|name| name.domain),
+        endpoint: endpoint.and_then(|name| name.endpoint),
         packets: count.packets,
         bytes: count.bytes,
     }
@@ -43,7 +43,7 @@ pub(crate) fn named(key: DropKey, count: Count, numbers: &LocalIds) -> DropCount
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::ids::Name;
+    use crate::table::ids::LocalIds;
 
     #[test]
     fn drop_counters_resolve_known_names() {
@@ -97,7 +97,7 @@ mod tests {
             ),
         ];
         for (key, reason, domain, endpoint) in table {
-            let named = named(key, count, &numbers);
+            let named = named(key, count, |id| numbers.name(id).cloned());
             assert_eq!(
                 (named.reason, named.domain.as_ref(), named.endpoint.as_ref()),
                 (reason, domain, endpoint)

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use tracing::{debug, warn};
 
-use super::audits::AuditRules;
 use super::conntrack_gc::ConntrackGc;
 use super::link_drops::LinkDrops;
 use super::offload_test::OffloadTest;
@@ -18,7 +17,6 @@ use crate::underlay::device::Devices;
 /// The state of each monitor.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
-    pub(crate) audit_rules: AuditRules,
     pub(crate) link_drops: LinkDrops,
     pub(crate) self_tests: SelfTests,
     pub(crate) offload_test: OffloadTest,

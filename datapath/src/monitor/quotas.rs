@@ -6,7 +6,7 @@ use datapath_common::{Capacity, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use overlay::name::{DomainName, EndpointName};
 
 use super::conntrack_gc::counter_value;
-use crate::bpf::maps::state::MapState;
+use crate::bpf::maps::Handles;
 use crate::error::Error;
 
 /// The established connections of a domain or an endpoint on this host.
@@ -33,30 +33,25 @@ impl QuotaUse {
 }
 
 /// The established connections of each domain.
-pub(crate) fn by_domain(state: &MapState) -> Result<BTreeMap<DomainName, u64>, Error> {
-    let counters = state.maps.established.read()?.into_iter();
+pub(crate) fn by_domain(maps: &Handles) -> Result<BTreeMap<DomainName, u64>, Error> {
+    let counters = maps.established.read()?.into_iter();
     let domains = counters
         .filter(|(key, _)| key & ESTABLISHED_DOMAIN != 0)
-        .filter_map(|(key, count)| {
-            Some((
-                state.ids.name(key & !ESTABLISHED_DOMAIN)?.domain.clone(),
-                counter_value(count),
-            ))
-        });
+        .filter_map(|(key, count)| Some((maps.name(key & !ESTABLISHED_DOMAIN)?.domain, counter_value(count))));
     Ok(domains.collect())
 }
 
-pub(crate) fn fullest(state: &MapState, capacity: Capacity) -> Result<Option<QuotaUse>, Error> {
-    let counters = state.maps.established.read()?;
+pub(crate) fn fullest(maps: &Handles, capacity: Capacity) -> Result<Option<QuotaUse>, Error> {
+    let counters = maps.established.read()?;
     let total = counters.get(&ESTABLISHED_DOMAIN).copied().map_or(0, counter_value);
     let uses = counters.into_iter().filter_map(|(key, count)| {
         let (name, used) = (
-            state.ids.name(key & !(ESTABLISHED_DOMAIN | LIMIT_REMOTE))?,
+            maps.name(key & !(ESTABLISHED_DOMAIN | LIMIT_REMOTE))?,
             counter_value(count),
         );
         (used > 0).then(|| QuotaUse {
-            domain: name.domain.clone(),
-            endpoint: name.endpoint.clone(),
+            domain: name.domain,
+            endpoint: name.endpoint,
             used,
             limit: match key & ESTABLISHED_DOMAIN {
                 0 => capacity.per_endpoint(),

@@ -37,10 +37,10 @@ pub(crate) enum Bound {
 /// The host state against which a binding is checked.
 #[derive(Debug)]
 pub(crate) struct HostInterfaces<'a> {
-    /// Every interface of the host.
+    /// The host's interfaces, or at least the port's own.
     pub(crate) links: &'a BTreeMap<u32, Link>,
     /// Every address of the host.
-    pub(crate) addresses: Vec<InterfaceAddress>,
+    pub(crate) addresses: &'a [InterfaceAddress],
     /// Interfaces that carry tunnels.
     pub(crate) underlay: &'a BTreeSet<u32>,
     /// The interfaces of other endpoints, each with its owner's name for error messages.
@@ -134,6 +134,14 @@ impl HostInterfaces<'_> {
             ))),
             None => Ok(()),
         }
+    }
+}
+
+/// The name of a port's interface in the host's namespace.
+pub(crate) fn host_side(owner: Owner<'_>, binding: &Binding) -> String {
+    match binding {
+        Binding::Interface { name } => name.clone(),
+        Binding::Namespace { .. } | Binding::Host => owner.interface(),
     }
 }
 

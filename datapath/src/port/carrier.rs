@@ -2,14 +2,11 @@
 //!
 //! The wait does not delay forwarding: the domain's tables are already written when it starts.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay::name::EndpointName;
 use tokio::time::Instant;
-use tracing::warn;
 
-use super::setup::PortState;
 use crate::error::Error;
 use crate::sys::netlink::{Link, Netlink};
 
@@ -19,46 +16,23 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
 
-/// Waits up to [`TIMEOUT`] in total until both ends of every programmed port with a carrier are operational. A port
-/// that times out is reported as waiting; a link event follows once it is ready.
-pub(crate) async fn wait(
-    netlink: &Netlink,
-    mut ports: BTreeMap<EndpointName, PortState>,
-    is_settled: impl Fn(&EndpointName, u32) -> bool,
-) -> BTreeMap<EndpointName, PortState> {
-    let programmed = ports.iter().filter_map(|(endpoint, state)| match state {
-        PortState::Programmed { ifindex, .. } => Some((endpoint.clone(), *ifindex)),
-        PortState::Waiting(_) => None,
-    });
-    let mut pending: Vec<_> = programmed
-        .filter(|(endpoint, ifindex)| !is_settled(endpoint, *ifindex))
-        .collect();
+/// Waits up to [`TIMEOUT`] in total until both ends of each interface with a carrier are operational. Returns those that
+/// are not; a link event follows once they are ready.
+pub(crate) async fn wait(mut pending: Vec<(EndpointName, u32)>) -> Result<Vec<(EndpointName, u32)>, Error> {
+    if pending.is_empty() {
+        return Ok(pending);
+    }
+    let netlink = Netlink::connect()?;
     let end = Instant::now() + TIMEOUT;
     let mut step = POLL_MIN;
     loop {
-        match still_pending(netlink, pending).await {
-            Ok(left) => pending = left,
-            Err(error) => {
-                warn!(error = error.with_causes(), "cannot see whether interfaces are ready");
-                return ports;
-            }
-        }
+        pending = still_pending(&netlink, pending).await?;
         if pending.is_empty() || Instant::now() >= end {
-            break;
+            return Ok(pending);
         }
         tokio::time::sleep(step).await;
         step = (step * 2).min(POLL_MAX);
     }
-    for (endpoint, _) in pending {
-        if let Some(state) = ports.get_mut(&endpoint)
-            && let PortState::Programmed { name, .. } = state
-        {
-            *state = PortState::Waiting(format!(
-                "{name} is up but cannot transmit yet: the kernel is busy with other interfaces"
-            ));
-        }
-    }
-    ports
 }
 
 async fn still_pending(

@@ -7,6 +7,7 @@ use membership::id::NodeId;
 use overlay::fact::Binding;
 use overlay::forwarding::{Forwarding, Port};
 use overlay::name::{DomainName, EndpointName};
+use tokio::time::Instant;
 
 use super::binding::{Bound, HostInterfaces, Waiting, name_is_taken};
 use super::guest::{self, GuestConfig};
@@ -15,11 +16,10 @@ use super::process::Processes;
 use super::veth;
 use super::watch::Watch;
 use crate::bpf::attach::{Hook, Stubs};
-use crate::bpf::expedited_rcu::{ExpeditedRcu, PORTS_MIN};
 use crate::bpf::maps::Maps;
 use crate::diff::installed::Installed;
 use crate::error::Error;
-use crate::lower::{Interface, Interfaces};
+use crate::lower::Interface;
 use crate::sys::links::Owner;
 use crate::sys::netlink::{Kind, Link, Netlink};
 use crate::sys::netns::{Identity, Namespace};
@@ -56,30 +56,33 @@ pub(crate) struct Ports {
 pub(crate) struct CachedPort {
     port: Port,
     mtu: u32,
-    ready: Ready,
+    pub(crate) ready: Ready,
     link: Link,
     namespace: Option<Identity>,
-    /// The domain update in which it was last set up, as a sequence number.
-    sequence: u64,
+    pub(crate) set_up_at: Instant,
 }
 
 /// The ports of one domain that were set up.
 pub(crate) type CachedPorts = BTreeMap<EndpointName, CachedPort>;
 
 impl CachedPort {
-    /// The port's cached interface and state, if its configuration and MTU are unchanged.
-    pub(crate) fn if_unchanged(&self, port: &Port, mtu: u32) -> Option<(Interface, PortState)> {
-        let state = PortState::Programmed {
-            ifindex: self.ready.interface.ifindex,
-            name: self.ready.name.clone(),
+    /// Whether its configuration and MTU are the desired ones.
+    pub(crate) fn is_current(&self, wanted: &Forwarding, port: &Port) -> bool {
+        let mtu = wanted.networks.get(&port.network).map(|segment| segment.mtu.into());
+        self.port == *port && mtu == Some(self.mtu)
+    }
+
+    /// Whether its interface and namespace are as they were after the set-up.
+    pub(crate) fn is_intact(&self, host: &HostInterfaces<'_>) -> bool {
+        let namespace = match host.check(&self.port.binding) {
+            Ok(Bound::Interface(_) | Bound::Host) => None,
+            Ok(Bound::Namespace(_, identity)) => Some(identity),
+            Err(_) => return false,
         };
-        (self.port == *port && self.mtu == mtu).then_some((self.ready.interface, state))
+        let link = host.links.get(&self.link.ifindex).map(without_carrier);
+        link.as_ref() == Some(&self.link) && namespace == self.namespace
     }
 }
-
-/// Number of apparently unchanged ports that each domain update sets up again, oldest first. This restores settings
-/// that were removed inside a namespace.
-const REFRESH_COUNT: usize = 4;
 
 /// The context for setting up ports.
 #[derive(Debug)]
@@ -97,79 +100,9 @@ pub(crate) struct PortSetup<'a> {
 }
 
 impl PortSetup<'_> {
-    /// Sets up the interfaces of a domain's ports, as far as possible, and returns each port's state. All ports are
-    /// checked before the first one is changed.
-    pub(crate) async fn set_up_all(
-        &mut self,
-        wanted: &Forwarding,
-        kept: &mut CachedPorts,
-    ) -> (Interfaces, BTreeMap<EndpointName, PortState>) {
-        let mut checked = Vec::new();
-        for (endpoint, port) in &wanted.ports {
-            let check = self.host.check(&port.binding);
-            if let (Ok(Bound::Interface(link)), Binding::Interface { .. }) = (&check, &port.binding) {
-                let whose = format!("{}/{endpoint}", wanted.domain);
-                self.host.taken.insert(link.ifindex, whose);
-            }
-            checked.push((endpoint, port, check));
-        }
-        kept.retain(|endpoint, _| wanted.ports.contains_key(endpoint));
-        let again = oldest(kept);
-        let sequence = 1 + kept.values().map(|kept| kept.sequence).max().unwrap_or_default();
-        let are_many = checked.len() >= kept.len() + PORTS_MIN;
-        let _hurry = are_many.then(|| ExpeditedRcu::enable(&self.stubs.pins)).flatten();
-        let mut interfaces = Interfaces::new();
-        let mut states = BTreeMap::new();
-        for (endpoint, port, check) in checked {
-            let as_it_was = kept.get(endpoint).filter(|kept| {
-                !again.contains(endpoint)
-                    && check
-                        .as_ref()
-                        .is_ok_and(|bound| self.is_unchanged(kept, wanted, port, bound))
-            });
-            let ready = match (as_it_was, check) {
-                (Some(kept), _) => Ok(kept.ready.clone()),
-                (None, Err(waiting)) => Err(waiting),
-                (None, Ok(bound)) => self.set_up(wanted, endpoint, port, bound, sequence, kept).await,
-            };
-            let state = match ready {
-                Ok(Ready { interface, name }) => {
-                    interfaces.insert(endpoint.clone(), interface);
-                    PortState::Programmed {
-                        ifindex: interface.ifindex,
-                        name,
-                    }
-                }
-                Err(Waiting(text)) => {
-                    kept.remove(endpoint);
-                    PortState::Waiting(text)
-                }
-            };
-            states.insert(endpoint.clone(), state);
-        }
-        (interfaces, states)
-    }
-
-    fn is_unchanged(&self, kept: &CachedPort, wanted: &Forwarding, port: &Port, bound: &Bound) -> bool {
-        let link = self.host.links.get(&kept.link.ifindex).map(without_carrier);
-        let mtu = wanted.networks.get(&port.network).map(|segment| segment.mtu.into());
-        let namespace = match bound {
-            Bound::Interface(_) | Bound::Host => None,
-            Bound::Namespace(_, identity) => Some(*identity),
-        };
-        link.as_ref() == Some(&kept.link) && mtu == Some(kept.mtu) && namespace == kept.namespace && *port == kept.port
-    }
-
-    /// Sets up one port's interface and caches the result in `kept`.
-    async fn set_up(
-        &mut self,
-        wanted: &Forwarding,
-        endpoint: &EndpointName,
-        port: &Port,
-        bound: Bound,
-        turn: u64,
-        kept: &mut CachedPorts,
-    ) -> Result<Ready, Waiting> {
+    pub(crate) async fn set_up(&mut self, wanted: &Forwarding, endpoint: &EndpointName) -> Result<CachedPort, Waiting> {
+        let port = &wanted.ports[endpoint];
+        let bound = self.host.check(&port.binding)?;
         let network = &port.network;
         let segment = wanted.networks.get(network).ok_or_else(|| {
             Waiting(format!(
@@ -201,18 +134,15 @@ impl PortSetup<'_> {
             }
         };
         // Snapshot the link after setup, to detect later changes.
-        if let Some(link) = self.netlink.link(ready.interface.ifindex).await? {
-            let made = CachedPort {
-                port: port.clone(),
-                mtu,
-                ready: ready.clone(),
-                link: without_carrier(&link),
-                namespace,
-                sequence: turn,
-            };
-            kept.insert(endpoint.clone(), made);
-        }
-        Ok(ready)
+        let link = self.netlink.link(ready.interface.ifindex).await?;
+        Ok(CachedPort {
+            link: without_carrier(&link.ok_or_else(|| vanished(&ready.name))?),
+            port: port.clone(),
+            mtu,
+            ready,
+            namespace,
+            set_up_at: Instant::now(),
+        })
     }
 
     async fn existing(&mut self, link: &Link, mtu: u32) -> Result<Ready, Waiting> {
@@ -357,7 +287,7 @@ impl PortSetup<'_> {
                 _ => e.into(),
             })?;
         let made = self.netlink.link_named(&name).await?;
-        made.ok_or_else(|| Waiting(format!("{name} vanished while it was set up: is its namespace gone?")))
+        made.ok_or_else(|| vanished(&name))
     }
 
     /// Attaches the stubs, disables the host's stack on the interface, and only then sets it up. The stubs drop all
@@ -383,10 +313,10 @@ impl PortSetup<'_> {
 
 /// A port whose interface is ready.
 #[derive(Debug, Clone)]
-struct Ready {
-    interface: Interface,
+pub(crate) struct Ready {
+    pub(crate) interface: Interface,
     /// Name of the host side.
-    name: String,
+    pub(crate) name: String,
 }
 
 /// A link without its carrier state, for comparisons. Carrier changes, such as when a VM starts, need no action.
@@ -398,12 +328,6 @@ pub(crate) fn without_carrier(link: &Link) -> Link {
     }
 }
 
-fn oldest(kept: &CachedPorts) -> BTreeSet<EndpointName> {
-    let mut by_sequence: Vec<_> = kept.iter().map(|(endpoint, kept)| (kept.sequence, endpoint)).collect();
-    by_sequence.sort_unstable();
-    by_sequence
-        .into_iter()
-        .take(REFRESH_COUNT)
-        .map(|(_, endpoint)| endpoint.clone())
-        .collect()
+fn vanished(name: &str) -> Waiting {
+    Waiting(format!("{name} vanished while it was set up: is its namespace gone?"))
 }

@@ -1,7 +1,8 @@
-//! Coalesces rtnetlink notifications into three dirty flags.
+//! Coalesces rtnetlink notifications into dirty flags and a set of changed interfaces.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
@@ -16,14 +17,16 @@ use tokio::task::JoinHandle;
 use super::netlink::connect_failed;
 use crate::error::Error;
 
-/// An interface, an address or a root qdisc was added, removed or changed.
+/// An address, or an interface that may matter to the underlay, was added, removed or changed.
 pub(crate) const LINKS: u8 = 1;
 /// A route, routing rule, nexthop object or IPsec policy was added, removed or changed.
 pub(crate) const ROUTES: u8 = 2;
 /// A neighbour entry was added, removed or changed.
 pub(crate) const NEIGHBOURS: u8 = 4;
+/// Any interface or its root qdisc was added, removed or changed.
+pub(crate) const ANY_LINK: u8 = 8;
 /// All flags, which are set at startup and after notifications were lost.
-const ALL: u8 = LINKS | ROUTES | NEIGHBOURS;
+pub(crate) const ALL: u8 = LINKS | ROUTES | NEIGHBOURS | ANY_LINK;
 
 const GROUPS: [MulticastGroup; 9] = [
     MulticastGroup::Tc,
@@ -47,10 +50,50 @@ pub(crate) struct Events {
     listener: JoinHandle<()>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct DirtyFlags {
     bits: AtomicU8,
+    /// The indexes of the changed interfaces; `None` if any may have changed.
+    links: Mutex<Option<BTreeSet<u32>>>,
     woken: Notify,
+}
+
+impl DirtyFlags {
+    fn raise(&self, bits: u8) {
+        if bits == ALL {
+            *self.links() = None;
+        }
+        self.bits.fetch_or(bits, Ordering::AcqRel);
+        self.woken.notify_one();
+    }
+
+    fn links(&self) -> MutexGuard<'_, Option<BTreeSet<u32>>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self, payload: &NetlinkPayload<RouteNetlinkMessage>) {
+        use RouteNetlinkMessage as Message;
+        let NetlinkPayload::InnerMessage(message) = payload else {
+            // The socket buffer overflowed, so notifications were lost.
+            return self.raise(ALL);
+        };
+        let link_changed = |ifindex| {
+            self.links().iter_mut().for_each(|links| _ = links.insert(ifindex));
+            ANY_LINK
+        };
+        self.raise(match message {
+            Message::NewLink(link) | Message::DelLink(link) => link_changed(link.header.index),
+            Message::NewQueueDiscipline(qdisc) | Message::DelQueueDiscipline(qdisc)
+                if qdisc.header.parent == TcHandle::ROOT =>
+            {
+                link_changed(qdisc.header.index.cast_unsigned())
+            }
+            Message::NewAddress(_) | Message::DelAddress(_) => LINKS,
+            Message::NewRoute(_) | Message::DelRoute(_) | Message::NewRule(_) | Message::DelRule(_) => ROUTES,
+            Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
+            _ => return,
+        });
+    }
 }
 
 impl Drop for Events {
@@ -68,15 +111,12 @@ impl Events {
         // The kernel may lack IPsec.
         let ipsec = subscribe_raw(protocols::NETLINK_XFRM, XFRMNLGRP_POLICY).ok();
         let others = [nexthops].into_iter().chain(ipsec).collect();
-        let happened = Arc::new(DirtyFlags {
+        let dirty = Arc::new(DirtyFlags {
             bits: AtomicU8::new(ALL),
-            woken: Notify::new(),
+            ..DirtyFlags::default()
         });
-        let listener = tokio::spawn(listen(connection, messages, others, Arc::clone(&happened)));
-        Ok(Self {
-            dirty: happened,
-            listener,
-        })
+        let listener = tokio::spawn(listen(connection, messages, others, Arc::clone(&dirty)));
+        Ok(Self { dirty, listener })
     }
 
     /// Whether the subscription has ended, so that another one is needed.
@@ -89,11 +129,23 @@ impl Events {
         self.dirty.bits.swap(0, Ordering::AcqRel)
     }
 
+    /// Returns and clears the changed interfaces; `None` if any may have changed.
+    pub(crate) fn take_links(&self) -> Option<BTreeSet<u32>> {
+        self.dirty.links().replace(BTreeSet::new())
+    }
+
+    pub(crate) fn raise(&self, bits: u8) {
+        self.dirty.raise(bits);
+    }
+
     /// Resolves when a flag is set, which also happens when the subscription ends. Cancel-safe.
-    pub(crate) async fn wait(&self) {
-        while self.dirty.bits.load(Ordering::Acquire) == 0 {
-            // `Notify` stores a permit, so a flag that was set after the check is not missed.
-            self.dirty.woken.notified().await;
+    pub(crate) fn wait(&self) -> impl Future<Output = ()> + use<> {
+        let dirty = self.dirty.clone();
+        async move {
+            while dirty.bits.load(Ordering::Acquire) == 0 {
+                // `Notify` stores a permit, so a flag that was set after the check is not missed.
+                dirty.woken.notified().await;
+            }
         }
     }
 }
@@ -110,50 +162,27 @@ async fn listen(
     connection: impl Future<Output = ()>,
     mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
     others: Vec<TokioSocket>,
-    happened: Arc<DirtyFlags>,
+    dirty: Arc<DirtyFlags>,
 ) {
-    let note = |bits| {
-        happened.bits.fetch_or(bits, Ordering::AcqRel);
-        happened.woken.notify_one();
-    };
-    let boil_down = async {
+    let follow = async {
         while let Some((message, _)) = messages.next().await {
-            note(bits(&message.payload));
+            dirty.record(&message.payload);
         }
     };
     let follow_others = futures::future::select_all(others.iter().map(|socket| {
         Box::pin(async {
             while socket.recv_from_full().await.is_ok() {
-                note(ROUTES);
+                dirty.raise(ROUTES);
             }
         })
     }));
     // The subscription ends as soon as any future does.
     tokio::select! {
         () = connection => {}
-        () = boil_down => {}
+        () = follow => {}
         _ = follow_others => {}
     }
-    note(ALL);
-}
-
-fn bits(payload: &NetlinkPayload<RouteNetlinkMessage>) -> u8 {
-    use RouteNetlinkMessage as Message;
-    match payload {
-        NetlinkPayload::InnerMessage(message) => match message {
-            Message::NewLink(_) | Message::DelLink(_) | Message::NewAddress(_) | Message::DelAddress(_) => LINKS,
-            Message::NewQueueDiscipline(qdisc) | Message::DelQueueDiscipline(qdisc)
-                if qdisc.header.parent == TcHandle::ROOT =>
-            {
-                LINKS
-            }
-            Message::NewRoute(_) | Message::DelRoute(_) | Message::NewRule(_) | Message::DelRule(_) => ROUTES,
-            Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
-            _ => 0,
-        },
-        // The socket buffer overflowed, so notifications were lost.
-        _ => ALL,
-    }
+    dirty.raise(ALL);
 }
 
 #[cfg(test)]
@@ -161,13 +190,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overrun_sets_all_flags() {
-        assert_eq!(bits(&NetlinkPayload::Overrun(Vec::new())), ALL);
+    fn overrun_marks_everything_as_changed() {
+        let dirty = DirtyFlags::default();
+        *dirty.links() = Some(BTreeSet::new());
+        let after = |payload| {
+            dirty.record(&payload);
+            (dirty.bits.load(Ordering::Acquire), dirty.links().clone())
+        };
+        let new_link = RouteNetlinkMessage::NewLink(Default::default());
         assert_eq!(
-            bits(&NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(
-                Default::default()
-            ))),
-            LINKS
+            after(NetlinkPayload::InnerMessage(new_link)),
+            (ANY_LINK, Some([0].into()))
         );
+        assert_eq!(after(NetlinkPayload::Overrun(Vec::new())), (ALL, None));
     }
 }

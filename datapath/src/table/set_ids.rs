@@ -1,28 +1,34 @@
-//! Allocates IDs for sets and routers, never one that is still installed.
+//! Allocates IDs for sets and routers.
 //!
-//! A packet that has read an ID therefore finds either the set that the ID referred to, or nothing.
+//! An installed ID is never used for another set. A packet that has read an ID therefore finds either the set that the
+//! ID referred to, or nothing.
 
-/// Allocates IDs in ascending order, so that a released ID is not reused soon.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Allocates IDs in ascending order, so that a released ID is not reused soon. Clones share the counter.
+#[derive(Debug, Clone)]
 pub(crate) struct SetIds {
-    last: u32,
+    last: Arc<AtomicU32>,
+    /// What this clone has allocated. Once the counter has wrapped around, these may be installed already.
+    pub(crate) allocated: Vec<u32>,
 }
 
 impl SetIds {
     /// Starts above the highest installed ID.
     pub(crate) fn above(highest: u32) -> Self {
-        Self { last: highest }
+        Self {
+            last: Arc::new(highest.into()),
+            allocated: Vec::new(),
+        }
     }
 
-    /// Returns an unused ID other than zero and [`u32::MAX`], which is reserved for counters in `AUDITS`.
-    pub(crate) fn allocate(&mut self, is_used: impl Fn(u32) -> bool) -> u32 {
+    /// Returns an ID other than zero and [`u32::MAX`], which is reserved for counters in `AUDITS`.
+    pub(crate) fn allocate(&mut self) -> u32 {
         loop {
-            self.last = match self.last {
-                0..=0xffff_fffd => self.last + 1,
-                _ => 1,
-            };
-            if !is_used(self.last) {
-                return self.last;
+            if let last @ ..=0xffff_fffd = self.last.fetch_add(1, Ordering::Relaxed) {
+                self.allocated.push(last + 1);
+                return last + 1;
             }
         }
     }
@@ -33,9 +39,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_wrap_around_and_skip_used_ones() {
-        let mut fresh = SetIds::above(u32::MAX - 2);
-        let numbers = [(); 3].map(|()| fresh.allocate(|number| number == 2));
-        assert_eq!(numbers, [u32::MAX - 1, 1, 3]);
+    fn clones_share_a_counter_that_wraps_around() {
+        let ids = SetIds::above(u32::MAX - 2);
+        assert_eq!([(); 3].map(|()| ids.clone().allocate()), [u32::MAX - 1, 1, 2]);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `Tables` represents both the installed and the desired state.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -59,14 +60,20 @@ impl Tables {
         }
     }
 
-    /// Whether a set or a router uses this ID.
-    pub(crate) fn has_set_id(&self, number: u32) -> bool {
-        self.rule_sets().any(|set| set == number)
-            || members(&self.hops, number).next().is_some()
-            || members(&self.floods, number).next().is_some()
-            || self.routes_of(number).next().is_some()
-            || self.segments.values().any(|s| [s.router, s.flood].contains(&number))
-            || self.domains.values().any(|d| [d.egress, d.ingress].contains(&number))
+    /// Whether a set or router has one of these IDs.
+    pub(crate) fn has_any_set_id(&self, ids: &[u32]) -> bool {
+        let of_segments = self
+            .segments
+            .values()
+            .flat_map(|segment| [segment.router, segment.flood]);
+        let of_domains = self.domains.values().flat_map(|domain| [domain.egress, domain.ingress]);
+        let listed = LazyCell::new(|| BTreeSet::from_iter(self.rule_sets().chain(of_segments).chain(of_domains)));
+        ids.iter().any(|&id| {
+            listed.contains(&id)
+                || members(&self.hops, id).next().is_some()
+                || members(&self.floods, id).next().is_some()
+                || self.routes_of(id).next().is_some()
+        })
     }
 
     /// The highest ID of any set or router.

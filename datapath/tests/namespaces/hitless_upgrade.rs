@@ -87,7 +87,7 @@ fn old_build_resources_stay_until_cutover() {
         a.program(&domain("blue", 200, &[], &a, &[]));
         a.namespace.must(&format!("ip link add {round} type veth"));
         eventually("the link event is handled", || {
-            a.with(|datapath| datapath.status().waits.is_some())
+            a.with(|datapath| datapath.reader().status().waits.is_some())
         });
     }
 

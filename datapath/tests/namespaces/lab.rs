@@ -92,7 +92,7 @@ impl Host {
         }
     }
 
-    fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Config {
         Config {
             bpffs: BPFFS.into(),
             node: self.node,
@@ -131,11 +131,11 @@ impl Host {
                     Some(Request::Change(change, reply)) => drop(reply.send(datapath.apply_change(&change).await)),
                     Some(Request::Remove(domain, reply)) => drop(reply.send(datapath.remove(&domain).await)),
                     Some(Request::Encrypt(wanted, reply)) => drop(reply.send(datapath.apply_encryption(&wanted).await)),
-                    Some(Request::Drops(reply)) => drop(reply.send(datapath.drops().expect("the counters"))),
-                    Some(Request::Status(reply)) => drop(reply.send(datapath.status())),
+                    Some(Request::Drops(reply)) => drop(reply.send(datapath.reader().drops().expect("the counters"))),
+                    Some(Request::Status(reply)) => drop(reply.send(datapath.reader().status())),
                     Some(Request::Verify(reply)) => drop(reply.send(datapath.verify().expect("the tables"))),
                     Some(Request::TakeOver(reply)) => drop(reply.send(datapath.take_over())),
-                    Some(Request::Audits(reply)) => drop(reply.send(datapath.audits().expect("the counters"))),
+                    Some(Request::Audits(reply)) => drop(reply.send(datapath.reader().audits().expect("the counters"))),
                     Some(Request::Check(domain, endpoint, binding, reply)) => {
                         let problem = datapath.check(&domain, &endpoint, &binding).await;
                         drop(reply.send(problem.expect("check the binding")));

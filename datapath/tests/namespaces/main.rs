@@ -28,6 +28,7 @@ mod ready;
 mod routing;
 mod scale;
 mod tap;
+mod turns;
 mod uplinks;
 mod verify;
 mod wanted;

@@ -12,6 +12,41 @@ use crate::rig::namespace::eventually;
 use crate::wanted::label;
 
 /// A host exports by port alone, so an import may include outdated records of other domains.
+/// For red/web, which has 10.0.0.1.
+fn importer(datapath: &mut datapath::Datapath) -> datapath::Importer {
+    let prefixes = ["10.0.0.1/32".parse().expect("a prefix")];
+    datapath
+        .importer(&label("red"), &label("web"), &prefixes)
+        .expect("a local ID")
+}
+
+#[test]
+fn connections_of_an_earlier_stay_give_way_to_imported_ones() {
+    let (host, _) = host_and_idle_peer(true, false);
+    // Each set fits the endpoint's quota, but both together do not.
+    let [earlier, current] = [0..40_000, 39_000..79_000].map(|ports| {
+        Vec::from_iter(ports.map(|ports| TrackedConnection {
+            tuple: ([10, 0, 0, 1].into(), [10, 0, 0, 2].into(), 6, ports),
+            state: State::Established as u32,
+            idle: 0,
+        }))
+    });
+    let counted = host.with(move |datapath| {
+        importer(datapath).connections(&earlier).expect("the maps have room");
+        let mut importer = importer(datapath);
+        for part in current.chunks(16_384) {
+            importer.connections(part).expect("the maps have room");
+        }
+        importer.remove_leftovers().expect("the maps are writable");
+        datapath.reader().connections_by_domain().expect("the map is readable")
+    });
+    let counts = host.status().counts;
+    assert_eq!(
+        (counts.connections, counts.half_open, counted[&label("red")]),
+        (40_000, 0, 40_000)
+    );
+}
+
 #[test]
 fn import_keeps_the_newest_time_wait_record() {
     let (host, _) = host_and_idle_peer(true, false);
@@ -30,8 +65,8 @@ fn import_keeps_the_newest_time_wait_record() {
                 sequence,
                 timestamp: 0,
             };
-            datapath.import_closed(&[closed]).expect("the map has room");
-            datapath.export_closed(&[block]).expect("the map is readable")[0].sequence
+            importer(datapath).closed(&[closed]).expect("the map has room");
+            datapath.exporter(None).closed(&[block]).expect("the map is readable")[0].sequence
         })
     });
     assert_eq!(sequences, [1, 1, 3]);
@@ -48,10 +83,11 @@ fn imported_ended_connections_are_not_half_open() {
             state: state as u32,
             idle: 0,
         });
-        let imported = datapath.import_connections((&domain, &label("web")), &prefixes, &connections);
+        let imported = importer(datapath).connections(&connections);
         imported.expect("the maps have room");
         datapath
-            .export_connections(&domain, &prefixes)
+            .exporter(Some(&domain))
+            .connections(&prefixes)
             .expect("the maps are readable")
     });
     assert_eq!((exported.len(), host.status().counts.half_open), (3, 1));
@@ -76,13 +112,13 @@ fn imported_translations_wait_for_the_first_port_of_their_domain() {
     });
     let (domain, prefixes) = (label("red"), [IpNet::from(inner)]);
     let mut exported = host.with(move |datapath| {
-        let imported = datapath.import_connections((&domain, &label("web")), &prefixes, &connections);
+        let imported = importer(datapath).connections(&connections);
         imported
-            .and_then(|()| datapath.import_translations(&domain, &translations))
+            .and_then(|()| importer(datapath).translations(&translations))
             .expect("the maps have room");
         // A sweep spares all translations from the current second.
         eventually("the entries are older than that", || {
-            let connections = datapath.export_connections(&domain, &prefixes);
+            let connections = datapath.exporter(Some(&domain)).connections(&prefixes);
             connections.expect("the maps are readable")[0].idle >= 2
         });
         datapath
@@ -90,7 +126,8 @@ fn imported_translations_wait_for_the_first_port_of_their_domain() {
             .and_then(|tables| tables.sweep(true))
             .expect("the maps are readable");
         datapath
-            .export_translations(&domain, &prefixes)
+            .exporter(Some(&domain))
+            .translations(&prefixes)
             .expect("the maps are readable")
     });
     exported.sort_by_key(|translation| translation.original);

@@ -41,7 +41,7 @@ fn station(number: u32) -> (Mac, FdbEntry) {
 }
 
 /// A domain with `stations` remote FDB entries spread over `HOSTS` hosts, and one local port.
-fn domain_with_stations(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
+pub(crate) fn domain_with_stations(stations: u32, a: &Host, b: &Host, web: &Namespace) -> Forwarding {
     let mut wanted = domain("red", 100, &[&Workload::in_namespace("web", 1, a, web)], a, &[b]);
     for number in 0..HOSTS {
         let vtep = Vtep {

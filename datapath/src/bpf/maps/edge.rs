@@ -1,5 +1,6 @@
 //! Writes a domain's gateways and load balancers.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use datapath_common::nat::{Chunk, PoolKey};
@@ -17,6 +18,25 @@ use crate::table::registry::{Operation, Tables};
 use crate::table::tables::address;
 
 impl Maps {
+    /// The new pools of an edge that fit whatever the domain's share is. [`Self::stage_pool`] can write them one by one.
+    pub(crate) fn pools_to_stage(&self, edge: &LoweredEdge, installed: &Installed) -> Vec<u64> {
+        let present = LazyCell::new(|| installed.tables().pools());
+        let room = || (self.pool_capacity() / 2).saturating_sub(present.len() + self.staged_pools.len());
+        let new = edge.pools.keys().filter(|id| !present.contains(id)).enumerate();
+        new.map_while(|(count, id)| (count < room()).then_some(*id)).collect()
+    }
+
+    /// Saves the following [`Self::write_edge`] this pool.
+    pub(crate) fn stage_pool(&mut self, edge: &LoweredEdge, id: u64) -> Result<(), Error> {
+        self.put_pool(&maglev::entries(&edge.pools[&id]))?;
+        self.staged_pools.insert(id);
+        Ok(())
+    }
+
+    fn pool_capacity(&self) -> usize {
+        self.pools.capacity / maglev::keys(0).count()
+    }
+
     /// Returns the number of operations. A pool is in `POOLS` as long as a service refers to it.
     pub(crate) fn write_edge(&mut self, edge: &LoweredEdge, installed: &mut Installed) -> Result<usize, Error> {
         if !edge.local.edge.is_empty() {
@@ -39,6 +59,8 @@ impl Maps {
             after: &wanted,
         };
         let fits = growth.restrict(&self.capacities(), || own.sizes(), &mut operations);
+        present.extend(edge.pools.keys().filter(|id| self.staged_pools.contains(id)));
+        self.staged_pools.retain(|id| !present.contains(id));
         let written = pools
             .iter()
             .filter(|(id, _)| present.insert(**id))
@@ -64,7 +86,7 @@ impl Maps {
 
     /// Leaves out the new pools that exceed the domain's share, and their services. All domains have `total` pools.
     fn restrict_pools(&self, total: usize, own: &Tables, wanted: &mut Tables, pools: &mut Pools) -> Result<(), Error> {
-        let (held, capacity) = (own.pools(), self.pools.capacity / maglev::keys(0).count());
+        let (held, capacity) = (own.pools(), self.pool_capacity());
         let excess = pools
             .len()
             .saturating_sub(share(capacity, total - held.len()).max(held.len()));

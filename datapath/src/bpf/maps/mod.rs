@@ -1,7 +1,8 @@
 //! Opens, reads and writes the pinned maps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Deref;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ mod edge;
 mod repair;
 pub(crate) mod state;
 mod traffic;
-mod write;
+pub(crate) mod write;
 
 /// The map of probed hosts, which the path prober reads and writes.
 pub(crate) const PROBES: &str = "PROBES";
@@ -70,24 +71,20 @@ macro_rules! maps {
         state { $($state:ident $state_name:literal: $state_key:ty => $state_value:ty, $lifetime:ident;)+ }
         pinned $pinned:tt
     ) => {
-        /// Handles of the maps.
-        pub(crate) struct Maps {
+        /// Handles of the maps, which all threads share.
+        pub(crate) struct Handles {
             $($field: MapHandle<<$key as MapKey>::Raw, $value>,)+
             $(pub(crate) $state: MapHandle<$state_key, $state_value>,)+
-            /// Cached content of `generations`, which only the daemon writes.
-            generation_cache: Vec<u32>,
-            /// The last value written to `settings`.
-            written_settings: Option<Settings>,
             pub(crate) resizable: ResizableMaps,
             audits: Arc<OwnedFd>,
-            drops: PerCpuHashMap<MapData, DropKey, Count>,
+            drops: Arc<OwnedFd>,
             numbers: MapHandle<u32, EncodedName>,
             loads: MapHandle<u32, u32>,
             pub(crate) programs_id: u32,
         }
 
-        impl Maps {
-            fn with(
+        impl Handles {
+            fn open(
                 ebpf: &Ebpf,
                 resizable: ResizableMaps,
                 numbers: MapHandle<u32, EncodedName>,
@@ -96,11 +93,9 @@ macro_rules! maps {
                 Ok(Self {
                     $($field: resizable.handle(ebpf, $name)?,)+
                     $($state: resizable.handle(ebpf, $state_name)?,)+
-                    generation_cache: elements::<u32, u32>(ebpf, "GENERATIONS")?.read_mapped()?,
-                    written_settings: None,
                     audits: resizable.descriptor(ebpf, "AUDITS")?,
+                    drops: resizable.descriptor(ebpf, "DROPS")?,
                     resizable,
-                    drops: shared(ebpf, "DROPS")?,
                     numbers,
                     loads,
                     programs_id: id(ebpf, "PROGRAMS")?,
@@ -143,36 +138,86 @@ fn select<T>(run: &[Operation], pick: impl Fn(Operation) -> Option<T>) -> Vec<T>
     run.iter().copied().filter_map(pick).collect()
 }
 
-impl fmt::Debug for Maps {
+impl fmt::Debug for Handles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Maps").finish_non_exhaustive()
+        f.debug_struct("Handles").finish_non_exhaustive()
     }
 }
 
-impl Maps {
-    /// Opens the maps of a loaded object, and opens or creates the pinned maps that only user space uses.
-    pub(crate) fn open(ebpf: &Ebpf, resizable: ResizableMaps, pins: &Pins) -> Result<Self, Error> {
-        Self::with(ebpf, resizable, open_ids(pins)?, open_loads(pins)?)
-    }
-
-    /// Like [`Self::open`], but creates the user space maps without pinning them.
-    pub(crate) fn unpinned(ebpf: &Ebpf) -> Result<Self, Error> {
-        let numbers = create_hash::<EncodedName>(NUMBERS, LOCAL_IDS_MAX)?;
-        let loads = create_hash::<u32>(LOADS, LOADS_MAX)?;
-        Self::with(
-            ebpf,
-            ResizableMaps::default(),
-            MapHandle::new(NUMBERS, numbers.map())?,
-            MapHandle::new(LOADS, loads.map())?,
-        )
-    }
-
+impl Handles {
     /// Reads the installed tables from the kernel.
     pub(crate) fn read(&self) -> Result<Tables, Error> {
         let mut tables = self.read_desired()?;
         // `PEERS` is an array, whose unused slots are zero.
         tables.peers.retain(|_, peer| *peer != NO_PEER);
         Ok(tables)
+    }
+
+    /// The drop counters, summed over CPUs.
+    pub(crate) fn drops(&self) -> Result<BTreeMap<DropKey, Count>, Error> {
+        read_counts("DROPS", &reopen("DROPS", &self.drops)?)
+    }
+
+    /// The counters of audit rules, summed over CPUs.
+    pub(crate) fn audits(&self) -> Result<BTreeMap<MemberKey, Count>, Error> {
+        read_counts("AUDITS", &reopen("AUDITS", &self.audits)?)
+    }
+
+    /// The domain or endpoint that has a local ID.
+    pub(crate) fn name(&self, id: u32) -> Option<Name> {
+        Name::decode(&self.numbers.get(&id).ok()??)
+    }
+
+    pub(crate) fn domain(&self, id: u32) -> Option<abi::Domain> {
+        self.domains.get(&id).ok()?
+    }
+}
+
+/// The maps, for the only writer of the desired state.
+#[derive(Debug)]
+pub(crate) struct Maps {
+    pub(crate) handles: Arc<Handles>,
+    /// Cached content of `generations`, which only the daemon writes.
+    generation_cache: Vec<u32>,
+    /// The last value written to `settings`.
+    written_settings: Option<Settings>,
+    /// The pools that were written ahead of their services.
+    staged_pools: BTreeSet<u64>,
+}
+
+impl Deref for Maps {
+    type Target = Handles;
+
+    fn deref(&self) -> &Handles {
+        &self.handles
+    }
+}
+
+impl Maps {
+    fn new(handles: Handles) -> Result<Self, Error> {
+        Ok(Self {
+            generation_cache: handles.generations.read_mapped()?,
+            handles: handles.into(),
+            written_settings: None,
+            staged_pools: BTreeSet::new(),
+        })
+    }
+
+    /// Opens the maps of a loaded object, and opens or creates the pinned maps that only user space uses.
+    pub(crate) fn open(ebpf: &Ebpf, resizable: ResizableMaps, pins: &Pins) -> Result<Self, Error> {
+        Self::new(Handles::open(ebpf, resizable, open_ids(pins)?, open_loads(pins)?)?)
+    }
+
+    /// Like [`Self::open`], but creates the user space maps without pinning them.
+    pub(crate) fn unpinned(ebpf: &Ebpf) -> Result<Self, Error> {
+        let numbers = create_hash::<EncodedName>(NUMBERS, LOCAL_IDS_MAX)?;
+        let loads = create_hash::<u32>(LOADS, LOADS_MAX)?;
+        Self::new(Handles::open(
+            ebpf,
+            ResizableMaps::default(),
+            MapHandle::new(NUMBERS, numbers.map())?,
+            MapHandle::new(LOADS, loads.map())?,
+        )?)
     }
 
     /// Increments every counter in `GENERATIONS`, which invalidates the whole flow cache.
@@ -207,22 +252,13 @@ impl Maps {
         Ok(())
     }
 
-    /// The drop counters, summed over CPUs.
-    pub(crate) fn drops(&self) -> Result<BTreeMap<DropKey, Count>, Error> {
-        read_counts("DROPS", &self.drops)
-    }
-
     /// Removes drop counters.
     pub(crate) fn remove_drops(&mut self, keys: &[DropKey]) -> Result<(), Error> {
+        let mut drops: PerCpuHashMap<MapData, DropKey, Count> = reopen("DROPS", &self.drops)?;
         for key in keys {
-            ignore_missing(self.drops.remove(key)).map_err(Error::map("write", "DROPS"))?;
+            ignore_missing(drops.remove(key)).map_err(Error::map("write", "DROPS"))?;
         }
         Ok(())
-    }
-
-    /// The counters of audit rules, summed over CPUs.
-    pub(crate) fn audits(&self) -> Result<BTreeMap<MemberKey, Count>, Error> {
-        read_counts("AUDITS", &reopen("AUDITS", &self.audits)?)
     }
 
     /// Removes the counters of audit rules.

@@ -12,6 +12,34 @@ use crate::error::Error;
 use crate::sys::map_handle::BatchError;
 use crate::table::registry::{Entry, Key, Operation};
 
+/// The operations of an update that is written in slices.
+#[derive(Debug)]
+pub(crate) struct SlicedWrite {
+    operations: Vec<Operation>,
+    written: usize,
+    /// The first [`Error::Full`].
+    pub(crate) fits: Result<(), Error>,
+}
+
+impl SlicedWrite {
+    /// The number of operations in a slice.
+    pub(crate) const SLICE: usize = 1024;
+
+    pub(crate) fn new(operations: Vec<Operation>) -> Self {
+        Self {
+            operations,
+            written: 0,
+            fits: Ok(()),
+        }
+    }
+
+    /// It is empty when the update has ended.
+    pub(crate) fn next_slice(&mut self) -> &mut [Operation] {
+        let mut slices = self.operations[self.written..].chunks_mut(Self::SLICE);
+        slices.next().unwrap_or_default()
+    }
+}
+
 impl Maps {
     /// Applies the operations and records them in `installed`.
     ///
@@ -20,23 +48,34 @@ impl Maps {
     /// the old tables stay active apart from the removals already made. The first [`Error::Full`] is returned at the
     /// end, and any other error immediately.
     pub(crate) fn apply(&mut self, operations: &[Operation], installed: &mut Installed) -> Result<(), Error> {
-        let audits =
-            |it: &Operation| matches!(it, Operation::Put(Entry::Rule(_, it)) if it.rule.action == ACTION_AUDIT);
-        if operations.iter().any(audits) {
+        let mut write = SlicedWrite::new(operations.to_vec());
+        while !write.next_slice().is_empty() {
+            self.apply_slice(&mut write, installed)?;
+        }
+        write.fits
+    }
+
+    /// One step of [`Self::apply`].
+    pub(crate) fn apply_slice(&mut self, write: &mut SlicedWrite, installed: &mut Installed) -> Result<(), Error> {
+        let start = write.written;
+        write.written += write.next_slice().len();
+        let slice = &write.operations[start..write.written];
+        let audits = |operation: &Operation| matches!(operation, Operation::Put(Entry::Rule(_, indexed)) if indexed.rule.action == ACTION_AUDIT);
+        if slice.iter().any(audits) {
             self.resizable.allocate(Usage::Audits)?;
         }
-        let mut full = Ok(());
-        for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
+        for run in slice.chunk_by(|a, b| kind(a) == kind(b)) {
             match self.apply_run(run, installed) {
-                Err(error @ Error::Full { .. }) => full = full.and(Err(error)),
+                Err(Error::Full { .. }) if write.fits.is_err() => {}
+                full @ Err(Error::Full { .. }) => write.fits = full,
                 other => other?,
             }
-            if full.is_err() && run.iter().any(|operation| operation.set_member().is_some()) {
-                self.abandon(operations, installed)?;
-                break;
+            if write.fits.is_err() && run.iter().any(|operation| operation.set_member().is_some()) {
+                write.written = write.operations.len();
+                return self.abandon(&write.operations, installed);
             }
         }
-        full
+        Ok(())
     }
 
     /// Applies operations of one kind, skipping those that do not fit in the map.

@@ -8,15 +8,14 @@ use datapath_common::{
 };
 use membership::id::NodeId;
 use overlay::forwarding as model;
-use overlay::forwarding::{Forwarding, Location};
+use overlay::forwarding::Forwarding;
 use overlay::name::{DomainName, EndpointName};
 use proptest::prelude::*;
 
 use super::generators::{DomainSpec, PORTS, STATIONS, VNIS, domains, forwarding, label, mixed};
 use crate::diff::installed::Installed;
 use crate::diff::*;
-use crate::host::incremental;
-use crate::lower::{Inputs, Interface, Interfaces, Tunnels, keep_tunnels_of, lower, lower_with};
+use crate::lower::{Interface, Interfaces, Tunnels};
 use crate::table::ids::DomainIds;
 use crate::table::set_ids::SetIds;
 use crate::table::tables::{address, trie_length};
@@ -32,37 +31,30 @@ struct SimulatedHost {
 
 impl SimulatedHost {
     /// Plans a full update of one domain. Returns the operations and the domain's desired tables.
-    fn plan_full(&mut self, domain: u8, name: &str, sketch: &DomainSpec) -> (Vec<Operation>, Tables) {
-        let wanted = forwarding(name, domain, sketch);
-        let first = u32::from(domain) * 100;
-        let vnis = wanted.networks.values().map(|segment| segment.vni.get()).collect();
-        let mine = self.installed.tables().domain_scope(first, &vnis);
-        let mut tables = self.with_inputs(domain, &mine, |inputs| lower(&wanted, inputs));
-        keep_tunnels_of(&self.installed.tunnels_of_others(&mine), &mine, &mut tables);
-        (diff(&mine, &tables), tables)
+    fn plan_full(&self, domain: u8, name: &str, sketch: &DomainSpec) -> (Vec<Operation>, Tables) {
+        self.plan(domain, &forwarding(name, domain, sketch), None)
+            .expect("a full update has a plan")
     }
 
     /// Plans an incremental update of one domain. Returns `None` if a full update is needed.
-    fn plan_incremental(&mut self, domain: u8, before: &Forwarding, after: &Forwarding) -> Option<Vec<Operation>> {
-        let first = u32::from(domain) * 100;
-        let here = before
-            .stations
-            .iter()
-            .filter(|(_, station)| station.place == Location::Here);
-        let here = here.map(|(key, station)| (*key, station.clone())).collect();
+    fn plan_incremental(&self, domain: u8, before: &Forwarding, after: &Forwarding) -> Option<Vec<Operation>> {
         let change = change_between(before, after);
-        let wanted = incremental::with_stations(&change, here);
-        let stations = incremental::affected_stations(&change, &wanted);
-        let installed = self.installed.clone();
-        let mut mine = installed.incremental_scope(first, &wanted, &stations)?;
-        let mut tables = self.with_inputs(domain, &mine, |inputs| {
-            lower_with(&wanted, incremental::extent(&change), inputs)
-        });
-        installed.add_policy_scope(&change, &tables, &mut mine);
-        incremental::operations(&installed, &mine, &mut tables, &stations)
+        let is_kept = |name: &EndpointName| {
+            before
+                .ports
+                .get(name)
+                .is_some_and(|port| after.ports.get(name) == Some(port))
+        };
+        let wanted = plan::affected_part(&change, &mut plan::local_stations(before), is_kept);
+        Some(self.plan(domain, &wanted, Some(&change))?.0)
     }
 
-    fn with_inputs<T>(&mut self, domain: u8, mine: &Tables, work: impl FnOnce(Inputs<'_>) -> T) -> T {
+    fn plan(
+        &self,
+        domain: u8,
+        wanted: &Forwarding,
+        change: Option<&model::Change>,
+    ) -> Option<(Vec<Operation>, Tables)> {
         let first = u32::from(domain) * 100;
         let endpoints = (0..STATIONS).map(|n| (label(&format!("vm-{n}")), first + 1 + u32::from(n)));
         let numbers = DomainIds {
@@ -77,19 +69,32 @@ impl SimulatedHost {
             };
             (name.clone(), interface)
         };
-        let interfaces: Interfaces = numbers.endpoints.iter().map(interface).collect();
+        let mut interfaces: Interfaces = numbers.endpoints.iter().map(interface).collect();
+        interfaces.retain(|name, _| {
+            change
+                .map_or(wanted, |change| &change.forwarding)
+                .ports
+                .contains_key(name)
+        });
         let tunnels = Tunnels {
             hosts: [(NodeId::of_key(&[7; 32]), first)].into(),
             external: Default::default(),
             peers: [(first, peer(domain))].into(),
         };
-        work(Inputs {
+        let target = plan::Target {
+            wanted,
+            change,
             ids: &numbers,
             interfaces: &interfaces,
             tunnels: &tunnels,
-            installed: mine,
-            all_installed: self.installed.tables(),
-            set_ids: &mut self.fresh,
+        };
+        let plan = target.plan(target.snapshot(&self.installed)?, self.fresh.clone())?;
+        let is_complete = !plan.takes_foreign_address(self.installed.tables());
+        is_complete.then(|| {
+            (
+                [self.installed.tunnel_additions(&tunnels), plan.operations].concat(),
+                plan.after,
+            )
         })
     }
 }

@@ -53,10 +53,11 @@ impl Steps {
         Ok(!intact)
     }
 
-    /// Garbage-collects unused bindings, lists, programs and flow state. Call it once per second.
-    pub(crate) fn collect(&mut self, state: &MapState) -> Result<(), Error> {
+    /// Garbage-collects unused bindings, lists, programs and flow state. Call it once per second. The `reserved`
+    /// endpoints keep their bindings, because their ports are about to be written.
+    pub(crate) fn collect(&mut self, state: &MapState, reserved: impl Iterator<Item = u32>) -> Result<(), Error> {
         let (maps, ports) = (&state.maps, state.installed.tables().ports.values());
-        let endpoints: BTreeSet<u32> = ports.map(|port| port.endpoint).collect();
+        let endpoints: BTreeSet<u32> = ports.map(|port| port.endpoint).chain(reserved).collect();
         let gone: Vec<u32> = self
             .bindings
             .keys()
