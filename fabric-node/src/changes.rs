@@ -28,10 +28,22 @@ impl ChangeCursor {
         &'a mut self,
         replica: &'a Replica,
     ) -> impl Iterator<Item = (&'a Scope, Option<BTreeSet<Key>>)> {
+        self.advance_matching(replica, |_| true)
+    }
+
+    /// Like [`Self::advance`], but lists only the wanted keys.
+    pub(crate) fn advance_matching<'a>(
+        &'a mut self,
+        replica: &'a Replica,
+        is_wanted: fn(&Key) -> bool,
+    ) -> impl Iterator<Item = (&'a Scope, Option<BTreeSet<Key>>)> {
         let since = std::mem::replace(&mut self.change_count, replica.change_count());
-        replica.changed_scopes(since).map(|scope| {
+        replica.changed_scopes(since).map(move |scope| {
             let before = self.positions.insert(scope.clone(), replica.changelog_position(scope));
-            (scope, before.and_then(|before| replica.changed_since(scope, before)))
+            (
+                scope,
+                before.and_then(|before| replica.changed_matching(scope, before, is_wanted)),
+            )
         })
     }
 }

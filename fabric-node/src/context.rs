@@ -56,8 +56,7 @@ impl Context {
 
     /// The hosts that are involved in a domain, plus this one.
     pub(crate) fn hosts(&self, domain: &Label) -> BTreeSet<NodeId> {
-        let view = self.views.read_endpoints(domain);
-        let mut hosts = view.map(|view| view.involved_hosts()).unwrap_or_default();
+        let mut hosts = self.views.involved_hosts(domain);
         hosts.insert(self.membership.id());
         hosts
     }

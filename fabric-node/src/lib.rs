@@ -23,6 +23,7 @@ mod function;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;
+mod locks;
 mod metrics;
 mod objects;
 mod observe;

@@ -1,13 +1,14 @@
 //! Supervises the tasks that must run as long as the daemon does.
 
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Tasks that stop together. One that returns or panics before that has failed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tasks {
     stop: CancellationToken,
+    running: TaskTracker,
     /// The name of the first task that failed.
     failed: watch::Sender<Option<&'static str>>,
 }
@@ -27,20 +28,16 @@ impl Tasks {
     }
 
     /// Spawns a task that returns by itself once its token is cancelled.
-    pub(crate) fn spawn_graceful<F>(
-        &self,
-        name: &'static str,
-        task: impl FnOnce(CancellationToken) -> F,
-    ) -> JoinHandle<()>
+    pub(crate) fn spawn_graceful<F>(&self, name: &'static str, task: impl FnOnce(CancellationToken) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let guard = self.guard(name);
         let task = Box::pin(task(self.stop.clone()));
-        tokio::spawn(async move {
+        self.running.spawn(async move {
             let _guard = guard;
             task.await;
-        })
+        });
     }
 
     /// Like [`Self::spawn_graceful`], for work that blocks.
@@ -59,8 +56,11 @@ impl Tasks {
         name.ok().and_then(|name| *name).unwrap_or_default()
     }
 
-    pub(crate) fn stop(&self) {
+    /// Stops the tasks, and waits until they have ended.
+    pub(crate) async fn stop(&self) {
         self.stop.cancel();
+        self.running.close();
+        self.running.wait().await;
     }
 
     fn guard(&self, name: &'static str) -> Guard {
@@ -106,9 +106,8 @@ mod tests {
     #[tokio::test]
     async fn stopping_is_no_failure() {
         let tasks = Tasks::default();
-        let task = tasks.spawn_graceful("healthy", CancellationToken::cancelled_owned);
-        tasks.stop();
-        task.await.expect("it returns");
+        tasks.spawn_graceful("healthy", CancellationToken::cancelled_owned);
+        tasks.stop().await;
         assert_eq!(tasks.failed().now_or_never(), None);
     }
 }

@@ -1,113 +1,85 @@
-//! The write lock, which keeps the result of admission valid until the objects are written.
+//! The locks that keep a check valid until its result is written. Each covers only what the check has read.
 //!
-//! Independent applies share the lock, so that they can share a disk sync. All other writes hold it exclusively.
+//! A writer of objects locks their domains, in name order. Independent applies share a domain's lock, so that they can
+//! share a disk sync. A writer of facts locks only [`Item`]s.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
 
 use overlay::admission::{Outcome, Verdicts, admit};
 use overlay::catalogue::Catalogue;
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::Object;
-use tokio::sync::{OwnedMutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use crate::api::backend::Author;
+use crate::locks::{PerKey, lock};
 
-/// A node's write lock, with its per-domain and per-endpoint locks.
 #[derive(Debug, Default)]
 pub(crate) struct WriteLock {
-    gate: RwLock<()>,
-    domains: Mutex<BTreeMap<DomainName, Arc<RwLock<()>>>>,
-    /// Objects that applies are writing and that are not yet in the catalogue.
-    in_flight: Mutex<InFlight>,
-    attach_locks: Mutex<BTreeMap<(DomainName, EndpointName), AttachLock>>,
+    domains: PerKey<DomainName, RwLock<InFlight>>,
+    items: PerKey<Item, tokio::sync::Mutex<()>>,
 }
 
-type AttachLock = Arc<tokio::sync::Mutex<()>>;
-
-#[derive(Debug, Default)]
-struct InFlight {
-    last_id: u64,
-    objects: BTreeMap<u64, Vec<Object>>,
+/// Something besides a domain that has one user at a time. Items are locked in this order, and domains after `Attach`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Item {
+    /// A whole attach, because a failed one undoes state that a concurrent one would rely on.
+    Attach(DomainName, EndpointName),
+    VnisAndExternalAddresses,
+    /// An interface of this host or of a namespace, by its description.
+    Interface(String),
+    /// This host's facts about an endpoint.
+    Facts(DomainName, EndpointName),
+    /// An address, by the key of its claim.
+    Claim(DomainName, String),
 }
 
-/// A shared hold on the write lock. Its objects count as in flight until it is dropped.
+/// The objects that the holders of a shared lock are writing, which may not be in the catalogue yet.
+type InFlight = Mutex<Vec<Weak<[Object]>>>;
+
+/// A lock, which is released on drop.
 #[derive(Debug)]
-pub(crate) struct SharedWriteGuard<'a> {
-    lock: &'a WriteLock,
-    id: u64,
-    _gate: RwLockReadGuard<'a, ()>,
+#[expect(dead_code, reason = "the fields are only held")]
+pub(crate) enum Guard {
+    Domain(OwnedRwLockWriteGuard<InFlight>),
+    SharedDomain(OwnedRwLockReadGuard<InFlight>, Arc<[Object]>),
+    Item(OwnedMutexGuard<()>),
 }
 
 impl WriteLock {
-    /// The lock of a domain. A large apply holds it exclusively instead of the write lock, so that it delays no other
-    /// domain. Other writers share it before they take the write lock. Several domains are locked in name order.
-    pub(crate) fn domain(&self, domain: &DomainName) -> Arc<RwLock<()>> {
-        let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
-        // Dropping the unused locks only now and then keeps an apply of many domains linear.
-        if domains.len().is_power_of_two() {
-            domains.retain(|_, lock| Arc::strong_count(lock) > 1);
-        }
-        domains.entry(domain.clone()).or_default().clone()
+    /// Excludes the other writers of a domain's objects.
+    pub(crate) async fn lock_domain(&self, domain: &DomainName) -> Guard {
+        Guard::Domain(self.domains.of(domain.clone()).write_owned().await)
     }
 
-    /// Excludes the other writers of a domain's objects. An editor does not take the write lock, so that a slow request
-    /// delays no other domain.
-    pub(crate) async fn lock_domain(&self, author: &Author, domain: &DomainName) -> Box<dyn Send + '_> {
-        match author {
-            Author::Restricted(..) => Box::new(self.domain(domain).write_owned().await),
-            _ => Box::new((self.domain(domain).read_owned().await, self.lock().await)),
-        }
-    }
-
-    /// Takes the write lock exclusively.
-    pub(crate) async fn lock(&self) -> RwLockWriteGuard<'_, ()> {
-        self.gate.write().await
-    }
-
-    /// Takes the write lock shared and runs admission on the objects. Returns `None` if the verdicts depend on writes
-    /// in flight. `look` must call its argument with the current catalogue.
+    /// Shares a domain's lock and runs admission on objects of that domain. Returns `None` if the verdicts depend on
+    /// writes in flight.
     pub(crate) async fn try_shared(
         &self,
+        domain: &DomainName,
         objects: &[Object],
-        look: impl FnOnce(&dyn Fn(&Catalogue) -> Option<Verdicts>) -> Option<Verdicts>,
-    ) -> Option<(SharedWriteGuard<'_>, Verdicts)> {
-        let gate = self.gate.read().await;
-        let mut ahead = self.in_flight();
-        let others: Vec<Object> = ahead.objects.values().flatten().cloned().collect();
-        let verdicts = look(&|catalogue| admit_if_independent(catalogue, &others, objects))?;
-        ahead.last_id += 1;
-        let number = ahead.last_id;
-        ahead.objects.insert(number, changed_objects(&verdicts));
-        drop(ahead);
-        let beside = SharedWriteGuard {
-            lock: self,
-            id: number,
-            _gate: gate,
-        };
-        Some((beside, verdicts))
+        catalogue: impl FnOnce() -> Catalogue,
+    ) -> Option<(Guard, Verdicts)> {
+        let shared = self.domains.of(domain.clone()).read_owned().await;
+        let mut in_flight = lock(&shared);
+        in_flight.retain(|objects| objects.strong_count() > 0);
+        let others = Vec::from_iter(in_flight.iter().filter_map(Weak::upgrade)).concat();
+        let verdicts = admit_if_independent(&catalogue(), &others, objects)?;
+        let own = Arc::from(changed_objects(&verdicts));
+        in_flight.push(Arc::downgrade(&own));
+        drop(in_flight);
+        Some((Guard::SharedDomain(shared, own), verdicts))
     }
 
-    /// Serializes the attaches of one endpoint, because a failed attach undoes state that a concurrent one would rely
-    /// on.
-    pub(crate) async fn lock_endpoint(&self, domain: &DomainName, endpoint: &EndpointName) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut attaches = self.attach_locks.lock().unwrap_or_else(PoisonError::into_inner);
-            // Drop the locks that no task holds or waits for.
-            attaches.retain(|_, lock| Arc::strong_count(lock) > 1);
-            attaches.entry((domain.clone(), endpoint.clone())).or_default().clone()
-        };
-        lock.lock_owned().await
+    pub(crate) async fn lock(&self, item: Item) -> Guard {
+        Guard::Item(self.items.of(item).lock_owned().await)
     }
 
-    fn in_flight(&self) -> MutexGuard<'_, InFlight> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn try_lock(&self, item: Item) -> Option<Guard> {
+        self.items.of(item).try_lock_owned().ok().map(Guard::Item)
     }
-}
 
-impl Drop for SharedWriteGuard<'_> {
-    fn drop(&mut self) {
-        self.lock.in_flight().objects.remove(&self.id);
+    pub(crate) async fn lock_facts(&self, domain: &DomainName, endpoint: &EndpointName) -> Guard {
+        self.lock(Item::Facts(domain.clone(), endpoint.clone())).await
     }
 }
 
@@ -148,12 +120,8 @@ mod tests {
         ))
     }
 
-    async fn try_shared<'a>(
-        lock: &'a WriteLock,
-        catalogue: &Catalogue,
-        objects: &[Object],
-    ) -> Option<(SharedWriteGuard<'a>, Verdicts)> {
-        lock.try_shared(objects, |look| look(catalogue)).await
+    async fn try_shared(lock: &WriteLock, catalogue: &Catalogue, objects: &[Object]) -> Option<(Guard, Verdicts)> {
+        lock.try_shared(&objects[0].domain, objects, || catalogue.clone()).await
     }
 
     #[tokio::test]
@@ -174,8 +142,9 @@ mod tests {
         ] {
             assert!(try_shared(&lock, &catalogue, dependent).await.is_none(), "{why}");
         }
-        let mut alone = std::pin::pin!(lock.lock());
+        let mut alone = std::pin::pin!(lock.lock_domain(&port[0].domain));
         assert!(futures::poll!(&mut alone).is_pending(), "two applies hold the lock");
+        drop(lock.lock_domain(&"blue".parse().expect("a name")).await);
         drop((first, second));
         drop(alone.await);
         let (_guard, refused) = try_shared(&lock, &catalogue, &port)
@@ -185,12 +154,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn attaches_of_one_endpoint_are_serialized() {
+    async fn writers_of_one_endpoint_are_serialized() {
         let name = |text: &str| text.parse().expect("a name");
         let (lock, red, web) = (WriteLock::default(), name("red"), name("web"));
-        let first = lock.lock_endpoint(&red, &web).await;
-        let _other = lock.lock_endpoint(&red, &name("db")).await;
-        let mut second = std::pin::pin!(lock.lock_endpoint(&red, &web));
+        let first = lock.lock_facts(&red, &web).await;
+        let _other = lock.lock_facts(&red, &name("db")).await;
+        let mut second = std::pin::pin!(lock.lock_facts(&red, &web));
         assert!(futures::poll!(&mut second).is_pending());
         drop(first);
         let _second = second.await;

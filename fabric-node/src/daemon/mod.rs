@@ -9,6 +9,7 @@ mod notify;
 mod renumber;
 mod run;
 mod setup;
+mod start;
 
 use std::io::{self, BufRead, Read, Write};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use datapath::Reader;
 use futures::stream::BoxStream;
 use membership::id::{Label, NodeId};
 use membership::service::TokenError;
@@ -75,7 +76,10 @@ impl Node {
 #[async_trait]
 impl Backend for Node {
     async fn status(&self) -> Result<Status, ApiError> {
-        let (datapath, audits) = (self.reconcile.status().await?, self.reconcile.audits().await?);
+        let (datapath, audits) = (
+            self.reconcile.read(|reader| Ok(reader.status()))?,
+            self.reconcile.read(Reader::audits)?,
+        );
         Ok(report::status(&self.status, datapath, audits))
     }
 
@@ -92,23 +96,21 @@ impl Backend for Node {
     }
 
     async fn drops(&self) -> Result<Vec<Drop>, ApiError> {
-        Ok(report::drops(self.reconcile.drops().await?))
+        Ok(report::drops(self.reconcile.read(Reader::drops)?))
     }
 
     async fn metrics(&self) -> Result<String, ApiError> {
         let (status, drops) = (self.status().await?, self.drops().await?);
-        let connections = self.reconcile.with_datapath(|it| it.connections_by_domain()).await?;
+        let connections = self.reconcile.read(Reader::connections_by_domain)?;
         let domains = self.views.domains();
         let scrape = Scrape {
-            quotas: self
-                .views
-                .with_catalogue(|it| observe::usage::all_quotas(it, domains, &connections)),
+            quotas: observe::usage::all_quotas(&self.views.catalogue(&domains), domains, &connections),
             status,
             drops,
             peers: report::all_peers(&self.status),
             records: self.views.record_counts(),
             steps: self.reconcile.with_datapath(|it| it.steps()).await?,
-            gateways: reports(&self.reconcile.directory),
+            gateways: reports(&self.reconcile),
             edges: self
                 .reconcile
                 .directory
@@ -188,7 +190,10 @@ impl Backend for Node {
     ) -> Result<Applied, ApiError> {
         if !request.dry_run && request.objects.iter().any(|it| it["spec"]["container"].is_object()) {
             // A restarted container needs its predecessor's name and addresses.
-            crate::objects::containers::delete_ended(&self.objects).await;
+            crate::objects::containers::delete_ended(&self.objects, |domain| {
+                request.objects.iter().any(|object| object["domain"] == domain.as_str())
+            })
+            .await;
         }
         let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
         let mut cut = Flows::default();

@@ -132,7 +132,7 @@ struct Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.tasks.stop();
+        futures::FutureExt::now_or_never(self.tasks.stop());
     }
 }
 

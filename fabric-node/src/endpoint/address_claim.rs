@@ -1,21 +1,26 @@
 //! Allocates IPv4 addresses for endpoints. The host *claims* an address, and holds it once a quorum of anchors agrees.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 use membership::claim::ClaimError;
 use membership::id::{Label, NodeId, Scope};
 use membership::record::Key;
+use membership::replica::Replica;
 use membership::service::FactWrite;
 use overlay::address::claim_key;
+use overlay::compile::incremental::Selection;
 use overlay::fact::{AddressClaim, Content as _, FactKind};
+use overlay::object::Kind;
 use overlay::view::View;
 use tokio::time::Instant;
 
+use super::address_transfer::claimant;
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::display::node_names;
+use crate::write_lock::{Guard, Item};
 
 /// How long an attach that needs a new address waits for a quorum of anchors to become reachable.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,7 +31,7 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CANDIDATES_MAX: usize = 64;
 
 /// Waits until a quorum of anchors is reachable, if the endpoint needs a new address. Claiming one from unreachable
-/// anchors would be slow, and would block this host's other writes meanwhile.
+/// anchors would be slow.
 pub(super) async fn wait_for_quorum(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
     let given_up = Instant::now() + QUORUM_TIMEOUT;
     let needs_anchors = |subnet: &Ipv4Net| {
@@ -65,16 +70,19 @@ pub(crate) async fn claim_missing(
     name: &Label,
     before: PreviousAddresses<'_>,
 ) -> Result<(), ApiError> {
-    let _guard = local.writes.lock().await;
+    let _guard = local.writes.lock_facts(domain, name).await;
     let here = local.membership.id();
-    let Some(view) = local.views.read_without_policies(domain) else {
+    let Some(view) = local.views.endpoint(domain, name) else {
         return Ok(());
     };
-    let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
+    let attachment = view
+        .endpoints
+        .get(name)
+        .and_then(|endpoint| endpoint.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host != here) {
         return Ok(());
     }
-    let writes = claim_addresses(local, &view, name, before).await?;
+    let (writes, _claims) = claim_addresses(local, &view, name, before).await?;
     if !writes.is_empty() {
         local
             .membership
@@ -85,81 +93,103 @@ pub(crate) async fn claim_missing(
     Ok(())
 }
 
-/// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish.
+/// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish, and the
+/// locks that keep this host's other endpoints from the addresses until then.
 pub(super) async fn claim_addresses(
     local: &LocalEndpoints,
     view: &View,
     name: &Label,
     before: PreviousAddresses<'_>,
-) -> Result<Vec<FactWrite>, ApiError> {
-    let mut writes = Vec::new();
-    let Some(network) = view.endpoints.get(name).map(|seen| seen.spec.network.clone()) else {
-        return Ok(writes);
-    };
+) -> Result<(Vec<FactWrite>, Vec<Guard>), ApiError> {
+    let (mut writes, mut guards) = (Vec::new(), Vec::new());
     for subnet in view.subnets_without_address(name) {
-        let preferred = [before.addresses, &reusable(local, view, name)].concat();
-        // Other hosts' claims for deleted endpoints come last: a host that is merely cut off may still reuse them.
-        let candidates = |claimed_elsewhere: bool| {
-            let (preferred, network) = (&preferred, &network);
-            view.candidates(name, subnet, preferred).filter(move |address| {
-                let address = IpAddr::V4(*address);
-                let is_foreign = !preferred.contains(&address) && is_published_elsewhere(local, view, network, address);
-                is_foreign == claimed_elsewhere
-            })
-        };
-        let candidates = candidates(false).chain(candidates(true));
-        let claim = claim_in_subnet(local, (&view.domain, name), &network, subnet, (candidates, before)).await?;
+        let (claim, guard) = claim_in_subnet(local, view, name, subnet, before).await?;
+        guards.push(guard);
         writes.push(FactWrite {
             key: claim.key(),
             body: Some(claim.encode()?),
         });
     }
-    Ok(writes)
+    Ok((writes, guards))
+}
+
+/// The addresses to try, the best first. There are enough for concurrent attaches to skip each other's.
+fn candidates(local: &LocalEndpoints, view: &View, name: &Label, subnet: Ipv4Net, previous: &[IpAddr]) -> Vec<IpAddr> {
+    let network = &view.endpoints[name].spec.network;
+    let preferred = &[previous, &reusable(local, view, name)].concat();
+    let selection = Selection {
+        endpoints: std::slice::from_ref(name),
+        allocates_in: Some(network),
+    };
+    let found = local.views.with_excerpt(&view.domain, selection, |excerpt| {
+        let free = || excerpt.candidates(name, subnet, preferred).map(IpAddr::V4);
+        // Other hosts' claims for deleted endpoints come last: a host that is merely cut off may still reuse them.
+        let is_foreign =
+            |address: &IpAddr| !preferred.contains(address) && is_published_elsewhere(local, view, network, *address);
+        let all = free()
+            .filter(|address| !is_foreign(address))
+            .chain(free().filter(is_foreign));
+        all.take(4 * CANDIDATES_MAX).collect()
+    });
+    found.unwrap_or_default()
 }
 
 /// The addresses that a container's endpoint may reuse: those that this host still holds for deleted endpoints. Releasing
 /// one takes 20 s or more, so without reuse, container churn would exhaust the subnet.
 fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
-    let Some(seen) = view
-        .endpoints
-        .get(name)
-        .filter(|seen| seen.spec.container.is_some() && view.unreadable.is_empty())
-    else {
+    let (spec, scope) = (&view.endpoints[name].spec, Scope::Domain(view.domain.clone()));
+    if spec.container.is_none() {
         return Vec::new();
-    };
-    let is_deleted = |endpoint: &str| {
-        endpoint
-            .parse::<Label>()
-            .is_ok_and(|name| !view.endpoints.contains_key(&name))
-    };
-    let claims = claims_of(local, local.membership.id(), &Scope::Domain(view.domain.clone())).into_iter();
-    claims
-        .filter(|claim| claim.network == seen.spec.network.as_str() && is_deleted(&claim.endpoint))
-        .map(|claim| claim.address)
-        .collect()
+    }
+    let claims = claims_of(local, local.membership.id(), &scope).into_iter();
+    local.membership.read(|replica| {
+        let unused =
+            claims.filter(|claim| claim.network == spec.network.as_str() && !exists(replica, &scope, &claim.endpoint));
+        unused.map(|claim| claim.address).collect()
+    })
+}
+
+fn exists(replica: &Replica, scope: &Scope, endpoint: &str) -> bool {
+    let object = replica.intent(scope, &Key::new(Kind::Endpoint.as_str(), endpoint));
+    object.is_some_and(|versions| versions.visible().body.is_some())
 }
 
 async fn claim_in_subnet(
     local: &LocalEndpoints,
-    (domain, name): (&Label, &Label),
-    network: &Label,
+    view: &View,
+    name: &Label,
     subnet: Ipv4Net,
-    (candidates, before): (impl Iterator<Item = Ipv4Addr>, PreviousAddresses<'_>),
-) -> Result<AddressClaim, ApiError> {
+    before: PreviousAddresses<'_>,
+) -> Result<(AddressClaim, Guard), ApiError> {
+    let (domain, network) = (&view.domain, &view.endpoints[name].spec.network);
     let (scope, absent) = (Scope::Domain(domain.clone()), local.membership.absent_members());
-    for address in candidates.take(CANDIDATES_MAX).map(IpAddr::V4) {
+    // The anchors tell only hosts apart, so this host must keep its own endpoints apart.
+    let reserve = |address: IpAddr| {
+        let guard = local
+            .writes
+            .try_lock(Item::Claim(domain.clone(), claim_key(network, address)))?;
+        let is_taken = local.membership.read(|replica| {
+            let own = replica.fact(&scope, local.membership.id(), &fact_key(network, address));
+            own.and_then(claimant)
+                .is_some_and(|other| other != name.as_str() && exists(replica, &scope, &other))
+        });
+        (!is_taken).then_some((address, guard))
+    };
+    let candidates = candidates(local, view, name, subnet, before.addresses).into_iter();
+    for (address, guard) in candidates.filter_map(reserve).take(CANDIDATES_MAX) {
         match local
             .membership
             .take_over(scope.clone(), &claim_key(network, address), &absent)
             .await
         {
             Ok(claim) => {
-                return Ok(AddressClaim {
+                let claim = AddressClaim {
                     network: network.to_string(),
                     endpoint: name.to_string(),
                     address,
                     claim,
-                });
+                };
+                return Ok((claim, guard));
             }
             Err(ClaimError::Held { holder, .. })
                 if before.wait_for_holder
@@ -193,7 +223,7 @@ fn is_published_elsewhere(local: &LocalEndpoints, view: &View, network: &Label, 
     membership.read(|replica| {
         replica
             .facts_with_key(&scope, &key)
-            .any(|it| it.origin != membership.id())
+            .any(|fact| fact.origin != membership.id())
     })
 }
 

@@ -24,8 +24,7 @@ use crate::reconcile::applied::AppliedState;
 /// addresses of the removed host, so that the endpoint can get the same one again.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of endpoints for which one scan claims addresses, because each briefly blocks this host's other
-/// writes.
+/// Maximum number of endpoints for which one scan claims addresses.
 const BATCH_MAX: usize = 128;
 
 type EndpointKey = (DomainName, EndpointName);
@@ -41,8 +40,8 @@ pub(crate) struct AddressRecovery {
 /// The last known addresses of a domain's endpoints on this host, so that an endpoint can get a lost address back.
 #[derive(Debug, Default)]
 struct KnownAddresses {
-    /// The endpoints that were on this host when `addresses` was last updated. An update reads the whole domain, so it
-    /// happens only when this list changes.
+    /// The endpoints that were on this host when `addresses` was last updated. That happens
+    /// only when this list changes.
     endpoints: Vec<EndpointName>,
     /// The addresses to request first if an endpoint needs one. If one is taken by now, the anchors just refuse it.
     addresses: BTreeMap<EndpointName, Vec<IpAddr>>,
@@ -60,7 +59,7 @@ impl AddressRecovery {
             (self.changed(&applied), pending_endpoints(&applied))
         };
         for (domain, here) in changed {
-            let read = || local.views.read_endpoints(&domain);
+            let read = || local.views.endpoints(&domain, &here);
             if !quarantined.contains(&domain)
                 && let Ok(Some(view)) = catch_unwind(AssertUnwindSafe(read))
             {

@@ -26,7 +26,9 @@ use super::address_use::{AddressUse, PublishedClaims};
 use super::local::LocalEndpoints;
 use super::{address_transfer, tunnel_claims};
 use crate::api::types::Programmed;
+use crate::blocking::blocking;
 use crate::rpc;
+use crate::write_lock::Item;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an address must be unused before it is released. An endpoint that is recreated meanwhile gets it back.
@@ -57,13 +59,13 @@ struct IdleClaims(BTreeMap<ClaimId, Instant>);
 struct PanickedDomains(BTreeMap<DomainName, Digest>);
 
 impl PanickedDomains {
-    /// Runs `look`, the scan of one domain, and catches a panic. Returns `None` if the scan panics, or if it panicked
+    /// Runs `scan`, the scan of one domain, and catches a panic. Returns `None` if the scan panics, or if it panicked
     /// before and the hash of the domain's records, `root`, is still the same.
-    fn catch_panic<T>(&mut self, domain: &DomainName, root: Digest, look: impl FnOnce() -> T) -> Option<T> {
+    fn catch_panic<T>(&mut self, domain: &DomainName, root: Digest, scan: impl FnOnce() -> T) -> Option<T> {
         if self.0.get(domain) == Some(&root) {
             return None;
         }
-        let result = catch_unwind(AssertUnwindSafe(look));
+        let result = blocking(|| catch_unwind(AssertUnwindSafe(scan)));
         match &result {
             Ok(_) => drop(self.0.remove(domain)),
             Err(_) => {
@@ -125,13 +127,11 @@ impl AddressRelease {
     /// Withdraws the address claims that have been unused for long enough. Returns the claims that are in use but need
     /// signatures from more anchors.
     async fn withdraw_unused(&mut self, local: &LocalEndpoints) -> Result<WeakClaims, WriteError> {
-        // The lock waits for running attaches, whose newly claimed addresses would otherwise look unused.
-        let _guard = local.writes.lock().await;
-        let (mut unused, mut weak, mut spare) = (BTreeMap::new(), WeakClaims::new(), BTreeSet::new());
+        let (mut unused, mut weak, mut spare) = (BTreeSet::new(), WeakClaims::new(), BTreeSet::new());
         let members = local.membership.members();
         for (domain, keys) in by_domain(local, local.membership.keys_held().await?) {
-            let look = || {
-                let inputs = AddressUse::read(local, &domain);
+            let scan = || {
+                let inputs = AddressUse::read(local, &domain, &keys);
                 let found = inputs.unused(keys);
                 let keys = Vec::from_iter(found.iter().map(|(key, _)| key.as_str()));
                 let blocks = inputs
@@ -144,31 +144,21 @@ impl AddressRelease {
                     inputs.weak_claims(|published| local.membership.lacks_witnesses(&published.claim)),
                 )
             };
-            let Some((found, weak_claims)) = self.panicked.catch_panic(&domain, root(local, &domain), look) else {
+            let Some((found, weak_claims)) = self.panicked.catch_panic(&domain, root(local, &domain), scan) else {
                 continue;
             };
             weak.extend(weak_claims.into_iter().map(|published| (domain.clone(), published)));
-            unused.extend(
-                found
-                    .into_iter()
-                    .map(|(key, published)| ((domain.clone(), key), published)),
-            );
+            unused.extend(found.into_iter().map(|(key, _)| (domain.clone(), key)));
         }
-        let mut due = self.idle.due(unused.keys(), Instant::now());
+        let mut due = self.idle.due(unused.iter(), Instant::now());
         due.retain(|held| !spare.contains(held) || self.idle.0[held].elapsed() >= PORT_BLOCK_RELEASE_DELAY);
         // Nothing can be freed without a quorum. Keep the claims, so that this host can reuse the addresses.
         if !local.membership.is_quorum_reachable() {
             return Ok(weak);
         }
-        for held in due.into_iter().take(RELEASE_BATCH_MAX) {
-            let published = unused.remove(&held).flatten();
-            let (scope, key) = (Scope::Domain(held.0), held.1);
-            if let Some(fact) = published {
-                let write = FactWrite { key: fact, body: None };
-                local.membership.write_facts(scope.clone(), vec![write]).await?;
-            }
-            local.membership.begin_release(&scope, &key).await?;
-            tracing::info!(?scope, key, "released: no endpoint has this address");
+        due.truncate(RELEASE_BATCH_MAX);
+        for claims in due.chunk_by(|a, b| a.0 == b.0) {
+            withdraw(local, &claims[0].0, claims.iter().map(|(_, key)| key.clone()).collect()).await?;
         }
         Ok(weak)
     }
@@ -198,8 +188,14 @@ impl AddressRelease {
         let mut writes: BTreeMap<DomainName, Vec<FactWrite>> = BTreeMap::new();
         let mut published: BTreeMap<DomainName, PublishedClaims> = BTreeMap::new();
         let again = join_all(again).await;
-        let _guard = local.writes.lock().await;
-        for (domain, before, after) in again.into_iter().flatten() {
+        let locked = again.into_iter().flatten().filter_map(|(domain, before, after)| {
+            let guard = local
+                .writes
+                .try_lock(Item::Claim(domain.clone(), before.claim.key.to_string()))?;
+            Some(((domain, before, after), guard))
+        });
+        let (again, _guards): (Vec<_>, Vec<_>) = locked.unzip();
+        for (domain, before, after) in again {
             // Do not overwrite a claim that this host republished while it was waiting for the anchors.
             let published = published
                 .entry(domain.clone())
@@ -231,8 +227,8 @@ impl AddressRelease {
         self.idle.due(Vec::from_iter(all).iter(), Instant::now());
         let (mut confirmations, idle) = (Vec::new(), &self.idle.0);
         for (domain, keys) in &mut withdrawn {
-            let look = || (PublishedClaims::read(local, domain), local.context.hosts(domain));
-            let Some((published, hosts)) = self.panicked.catch_panic(domain, root(local, domain), look) else {
+            let scan = || (PublishedClaims::read(local, domain), local.context.hosts(domain));
+            let Some((published, hosts)) = self.panicked.catch_panic(domain, root(local, domain), scan) else {
                 continue;
             };
             keys.retain(|key| !published.may_contain(key));
@@ -254,6 +250,37 @@ impl AddressRelease {
         let freed = ready.iter().map(|(scope, key)| local.membership.free(scope, key));
         join_all(freed).await.into_iter().try_for_each(|freed| freed.map(drop))
     }
+}
+
+/// Withdraws those of the claims that are still unused. It skips the addresses and endpoints that an attach has locked.
+async fn withdraw(local: &LocalEndpoints, domain: &DomainName, mut keys: Vec<String>) -> Result<(), WriteError> {
+    let mut guards = BTreeMap::new();
+    let mut try_lock = |item: Item| {
+        guards
+            .entry(item.clone())
+            .or_insert_with(|| local.writes.try_lock(item))
+            .is_some()
+    };
+    keys.retain(|key| try_lock(Item::Claim(domain.clone(), key.clone())));
+    let published = PublishedClaims::read(local, domain).claims;
+    keys.retain(|key| {
+        let endpoint = published.get(key).and_then(|claim| claim.endpoint.parse().ok());
+        endpoint.is_none_or(|name| try_lock(Item::Facts(domain.clone(), name)))
+    });
+    let (scope, unused) = (
+        Scope::Domain(domain.clone()),
+        AddressUse::read(local, domain, &keys).unused(keys),
+    );
+    let facts = unused.iter().filter_map(|(_, fact)| fact.clone());
+    let writes = Vec::from_iter(facts.map(|key| FactWrite { key, body: None }));
+    if !writes.is_empty() {
+        local.membership.write_facts(scope.clone(), writes).await?;
+    }
+    for (key, _) in unused {
+        local.membership.begin_release(&scope, &key).await?;
+        tracing::info!(?scope, key, "released: no endpoint has this address");
+    }
+    Ok(())
 }
 
 /// Claims on addresses in use that have so few anchor signatures that removing one anchor could invalidate them.

@@ -22,6 +22,7 @@ use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::reconcile::directory::Workload;
 use crate::reconcile::views::ViewReader;
+use crate::write_lock::Item;
 
 /// The first cluster version in which a claim can be taken over.
 const SINCE: u16 = 7;
@@ -69,6 +70,10 @@ async fn check(
 ) -> Result<(), ApiError> {
     let (membership, network) = (&local.membership, &workload.port.network);
     let (scope, key) = (Scope::Domain(workload.domain.clone()), fact_key(network, address));
+    let _guard = local
+        .writes
+        .lock(Item::Claim(workload.domain.clone(), claim_key(network, address)))
+        .await;
     let facts = membership.read(|replica| Vec::from_iter(replica.facts_with_key(&scope, &key).cloned()));
     let is_for_endpoint = |fact: &&Fact| claimant(fact).is_some_and(|it| it == workload.name.as_str());
     let own = facts
@@ -84,7 +89,6 @@ async fn check(
         return Ok(());
     }
     from.extend(membership.absent_members());
-    let _guard = local.writes.lock().await;
     let body = match membership
         .take_over(scope.clone(), &claim_key(network, address), &from)
         .await

@@ -62,13 +62,26 @@ pub(super) struct AddressUse {
 }
 
 impl AddressUse {
-    pub(super) fn read(local: &LocalEndpoints, domain: &DomainName) -> Self {
-        let (view, key) = (local.views.read_endpoints(domain), Kind::Domain.key(domain));
+    /// Reads what is needed to decide about the claims with these keys.
+    pub(super) fn read(local: &LocalEndpoints, domain: &DomainName, keys: &[String]) -> Self {
+        let (published, scope) = (PublishedClaims::read(local, domain), Scope::Domain(domain.clone()));
+        // Any endpoint may have a port block that this host has claimed.
+        let view = if keys.iter().any(|key| key.starts_with("ports:")) {
+            local.views.read_endpoints(domain)
+        } else {
+            let endpoints = Vec::from_iter(
+                published
+                    .claims
+                    .values()
+                    .filter_map(|claim| claim.endpoint.parse().ok()),
+            );
+            local.views.endpoints(domain, &endpoints)
+        };
+        let key = Kind::Domain.key(domain);
         let is_there = local.membership.read(|replica| {
             let object = replica.intent(&Scope::Domain(domain.clone()), &key);
             object.is_some_and(|versions| versions.visible().body.is_some())
         });
-        let (published, scope) = (PublishedClaims::read(local, domain), Scope::Domain(domain.clone()));
         let is_transferred = |claim: &AddressClaim| {
             let key = claim.key();
             local.membership.read(|replica| {

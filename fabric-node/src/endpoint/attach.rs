@@ -18,10 +18,11 @@ use super::moves::{self, Next};
 use super::{binding, bound, conntrack, placement, standby};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attach, Attached};
-use crate::display::object_not_found;
+use crate::display::{domain_not_found, object_not_found};
 use crate::reconcile::applied::{AppliedState, Target};
 use crate::reconcile::withdraw::LocalFacts;
 use crate::rpc;
+use crate::write_lock::Item;
 
 /// Timeout for the local datapath to apply an attachment.
 pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,9 +71,8 @@ pub(super) async fn bind(
     binding: Binding,
     cause: Cause,
 ) -> Result<Attached, ApiError> {
-    let _guard = local.writes.lock_endpoint(domain, name).await;
-    let view = placement::view(local, domain, name, &binding)?;
-    placement::check(local, &view, name, &binding)?;
+    let _guard = local.writes.lock(Item::Attach(domain.clone(), name.clone())).await;
+    let view = placement::check(local, domain, name, &binding)?;
     if cause != Cause::Cutover {
         check_move(local, &view, name, &binding).await?;
     }
@@ -81,14 +81,14 @@ pub(super) async fn bind(
         && path.starts_with("/proc")
     {
         let (domain, name, path) = (domain.clone(), name.clone(), path.clone());
-        let expect = move |it: &mut datapath::Datapath| {
-            it.expect_namespace(&domain, &name, &path);
+        let expect = move |datapath: &mut datapath::Datapath| {
+            datapath.expect_namespace(&domain, &name, &path);
             Ok(())
         };
         local.context.reconcile.with_datapath(expect).await?;
     }
-    let migrates = conntrack::transfer(local, &view, name, cause).await;
-    let published = publish(local, domain, name, binding.clone(), cause, migrates).await?;
+    let transfer = conntrack::transfer(local, &view, name, cause).await;
+    let published = publish(local, domain, name, binding, cause, transfer.is_some()).await?;
     let asked = Instant::now();
     let port = match wait_for_port(local, domain, name, asked + LOCAL_TIMEOUT).await {
         Ok(port) => port,
@@ -99,7 +99,11 @@ pub(super) async fn bind(
     };
     let mut warnings: Vec<String> = published.move_notice.into_iter().collect();
     warnings.extend(wait_for_other_hosts(local, domain, &published.marks, asked + REMOTE_TIMEOUT).await);
-    let view = placement::view(local, domain, name, &binding)?;
+    transfer.into_iter().for_each(conntrack::Transfer::finish);
+    let view = local
+        .views
+        .endpoint(domain, name)
+        .ok_or_else(|| domain_not_found(domain))?;
     Ok(Attached {
         warnings,
         ..describe_port(local, &view, name, port)?
@@ -114,7 +118,7 @@ pub(super) fn describe_port(
     port: String,
 ) -> Result<Attached, ApiError> {
     let domain = &view.domain;
-    let seen = view
+    let endpoint = view
         .endpoints
         .get(name)
         .ok_or_else(|| object_not_found(Kind::Endpoint, domain, name))?;
@@ -124,14 +128,20 @@ pub(super) fn describe_port(
         endpoint: name.to_string(),
         node: local.views.node_name(),
         interface: port,
-        mac: seen.spec.mac.map(|mac| mac.to_string()).unwrap_or_default(),
-        addresses: addresses(view, seen),
+        mac: endpoint.spec.mac.map(|mac| mac.to_string()).unwrap_or_default(),
+        addresses: addresses(view, endpoint),
         warnings: Vec::new(),
-        mtu: workload.as_ref().map(|it| it.network.mtu),
-        gateways: workload.iter().flat_map(|it| &it.port.gateways).copied().collect(),
-        resolvers: workload.iter().flat_map(|it| it.resolvers()).collect(),
-        no_default_route: workload.as_ref().is_some_and(|it| it.port.options.no_default_route),
-        standby: workload.is_some_and(|it| it.port.options.standby),
+        mtu: workload.as_ref().map(|workload| workload.network.mtu),
+        gateways: workload
+            .iter()
+            .flat_map(|workload| &workload.port.gateways)
+            .copied()
+            .collect(),
+        resolvers: workload.iter().flat_map(|workload| workload.resolvers()).collect(),
+        no_default_route: workload
+            .as_ref()
+            .is_some_and(|workload| workload.port.options.no_default_route),
+        standby: workload.is_some_and(|workload| workload.port.options.standby),
     })
 }
 
@@ -156,7 +166,7 @@ async fn roll_back(
     let Some(failed) = &published.attachment else {
         return Ok(());
     };
-    let guard = local.writes.lock().await;
+    let guard = local.writes.lock_facts(domain, name).await;
     let (scope, key) = (Scope::Domain(domain.clone()), Attachment::key(name));
     let here = local.membership.id();
     let current = local.membership.read(|replica| {
@@ -200,7 +210,10 @@ async fn roll_back(
 /// attached nowhere.
 async fn check_move(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Result<(), ApiError> {
     let domain = &view.domain;
-    let attachment = view.endpoints.get(name).and_then(|seen| seen.attachment.as_ref());
+    let attachment = view
+        .endpoints
+        .get(name)
+        .and_then(|endpoint| endpoint.attachment.as_ref());
     if attachment.is_none_or(|(host, _)| *host == local.membership.id()) {
         return Ok(());
     }
@@ -228,34 +241,34 @@ async fn publish(
     cause: Cause,
     migrates: bool,
 ) -> Result<Published, ApiError> {
-    let _guard = local.writes.lock().await;
-    let view = placement::view(local, domain, name, &binding)?;
-    let seen = placement::check(local, &view, name, &binding)?;
-    let mut writes = claim_addresses(local, &view, name, PreviousAddresses::default()).await?;
+    let _guards = placement::lock(local, domain, name, &binding).await;
+    let view = placement::check(local, domain, name, &binding)?;
+    let endpoint = &view.endpoints[name];
+    let (mut writes, _claims) = claim_addresses(local, &view, name, PreviousAddresses::default()).await?;
     let here = local.membership.id();
-    let mut current = seen.attachment.clone();
-    if cause == Cause::Cutover && seen.standby.get(&here) != Some(&binding) {
+    let mut current = endpoint.attachment.clone();
+    if cause == Cause::Cutover && endpoint.standby.get(&here) != Some(&binding) {
         return Err(ApiError::refused("its standby port was removed"));
     }
     if cause != Cause::Request {
         // Bypass the rate limit on moves: the guest already runs here, and a refusal would leave it without a network.
         current.iter_mut().for_each(|(_, attachment)| attachment.moves.clear());
     }
-    if seen.standby.contains_key(&here) {
+    if endpoint.standby.contains_key(&here) {
         writes.push(FactWrite {
             key: Standby::key(name),
             body: None,
         });
     }
-    if migrates && !seen.learned.0.is_empty() {
+    if migrates && !endpoint.learned.0.is_empty() {
         writes.push(FactWrite {
             key: Learned::key(name),
-            body: Some(seen.learned.encode()?),
+            body: Some(endpoint.learned.encode()?),
         });
     }
     let mut published = None;
     let stamp = local.membership.stamp();
-    let ended = seen.detached.map_or(0, |(counter, _)| counter);
+    let ended = endpoint.detached.map_or(0, |(counter, _)| counter);
     match moves::next(current.as_ref(), ended, here, binding, stamp)
         .map_err(|error| ApiError::try_again(format!("{domain}/{name} cannot be attached: {error}")))?
     {
@@ -280,8 +293,8 @@ async fn publish(
                 .await?,
         ],
     };
-    let before = seen.attachment.as_ref().filter(|(host, _)| *host == here);
-    let moved = seen
+    let before = endpoint.attachment.as_ref().filter(|(host, _)| *host == here);
+    let moved = endpoint
         .attachment
         .as_ref()
         .filter(|_| published.is_some())
@@ -356,14 +369,14 @@ fn failure_reason(applied: &AppliedState, domain: &Label, name: &Label, target: 
 
 fn conditions(applied: &AppliedState, domain: &Label, name: &Label) -> String {
     let applied_domain = applied.domains.get(domain);
-    let found = applied_domain.and_then(|it| it.conditions.get(&(Kind::Endpoint, name.to_string())));
+    let found = applied_domain.and_then(|applied| applied.conditions.get(&(Kind::Endpoint, name.to_string())));
     let messages: Vec<&str> = found
         .into_iter()
         .flatten()
         .map(|condition| &*condition.message)
         .collect();
     if messages.is_empty() {
-        "see `fabricctl status`".to_owned()
+        "it was deleted, detached or moved in the meantime".to_owned()
     } else {
         messages.join("; ")
     }
@@ -392,11 +405,11 @@ async fn wait_for_other_hosts(
 }
 
 /// An endpoint's addresses, with the prefix lengths of their subnets.
-fn addresses(view: &View, seen: &EndpointView) -> Vec<String> {
-    let network = view.networks.get(&seen.spec.network);
+fn addresses(view: &View, endpoint: &EndpointView) -> Vec<String> {
+    let network = view.networks.get(&endpoint.spec.network);
     let shown = |address: IpAddr| match network.and_then(|network| network.spec.subnet_of(address)) {
         Some(subnet) => format!("{address}/{}", subnet.net().prefix_len()),
         None => address.to_string(),
     };
-    seen.addresses().map(shown).collect()
+    endpoint.addresses().map(shown).collect()
 }

@@ -4,6 +4,7 @@ use membership::id::{Label, Scope};
 use membership::service::FactWrite;
 use overlay::fact::{Attachment, Binding};
 use overlay::object::Kind;
+use overlay::view::workload::Standby;
 use tokio::time::Instant;
 
 use super::attach::LOCAL_TIMEOUT;
@@ -14,7 +15,6 @@ use crate::api::types::Release;
 use crate::api::types::error::ApiError;
 use crate::display::title;
 use crate::reconcile::withdraw::LocalFacts;
-use overlay::view::workload::Standby;
 
 /// Detaches an endpoint from this host. Fails if the endpoint is attached on another host or does not exist.
 pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label) -> Result<Detached, ApiError> {
@@ -23,7 +23,7 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
     if released.was_attached {
         return Ok(released);
     }
-    let view = local.views.read_endpoints(domain);
+    let view = local.views.endpoint(domain, name);
     let endpoint = view.as_ref().and_then(|view| view.endpoints.get(name));
     let endpoint = endpoint.ok_or_else(|| {
         let what = title(Kind::Endpoint, domain, name);
@@ -52,7 +52,7 @@ pub(crate) async fn release(
     name: &Label,
     only: &Release,
 ) -> Result<Detached, ApiError> {
-    let guard = local.writes.lock().await;
+    let guard = local.writes.lock_facts(domain, name).await;
     let (scope, here) = (Scope::Domain(domain.clone()), local.membership.id());
     let only = only.interface.clone().map(|name| Binding::Interface { name });
     let writes: Vec<FactWrite> = local.membership.read(|replica| {

@@ -17,7 +17,7 @@ pub(crate) struct LocalEndpoints {
     pub(crate) membership: Membership,
     pub(crate) views: ViewReader,
     pub(crate) context: Context,
-    /// The write lock. It is held from validating a change until the change is written, so that nothing intervenes.
+    /// Held from validating a change until the change is written, so that nothing intervenes.
     pub(crate) writes: Arc<WriteLock>,
     pub(crate) quarantine: Quarantine,
 }

@@ -1,64 +1,47 @@
 //! Checks that an endpoint may be bound to an interface or namespace of this host.
 
 use membership::id::{Label, Scope};
-use membership::record::{Fact, Key};
-use overlay::fact::{Attachment, Binding, Content as _, FactKind, Subject};
+use membership::record::Fact;
+use overlay::fact::{Attachment, Binding, Content as _, FactKind};
 use overlay::object::Kind;
+use overlay::view::workload::Standby;
 use overlay::view::{EndpointView, View};
 
 use super::binding;
 use super::local::LocalEndpoints;
 use crate::api::types::error::ApiError;
 use crate::display::{domain_not_found, object_not_found};
-use overlay::view::workload::Standby;
+use crate::write_lock::{Guard, Item};
 
-/// The view that attaching an endpoint needs. Unless an address must be allocated, that has no policies, and no other
-/// endpoints but those that name the same interface or namespace. It therefore does not grow with the domain.
-pub(super) fn view(local: &LocalEndpoints, domain: &Label, name: &Label, binding: &Binding) -> Result<View, ApiError> {
-    let rivals = local.membership.read(|replica| {
-        let scope = Scope::Domain(domain.clone());
-        let own = replica.facts_from(&scope, local.membership.id());
-        Vec::from_iter(
-            own.filter(|it| bound_to(it).as_ref() == Some(binding))
-                .map(|it| it.key.name.clone()),
-        )
-    });
-    let is_wanted = |key: &Key| {
-        let subject = FactKind::of(key).map(FactKind::subject);
-        if subject == Some(Subject::Endpoint) || &*key.kind == Kind::Endpoint.as_str() {
-            return &*key.name == name.as_str() || rivals.contains(&key.name);
-        }
-        subject != Some(Subject::Address) && &*key.kind != Kind::SecurityPolicy.as_str()
-    };
-    let part = local.views.read_matching(domain, is_wanted).view;
-    let is_enough = |view: &View| {
-        let network = view
-            .endpoints
-            .get(name)
-            .and_then(|it| view.networks.get(&it.spec.network));
-        network.is_some() && view.subnets_without_address(name).is_empty()
-    };
-    let view = part
-        .filter(is_enough)
-        .or_else(|| local.views.read_without_policies(domain));
-    view.ok_or_else(|| domain_not_found(domain))
+/// Keeps the result of [`check`] valid.
+pub(super) async fn lock(local: &LocalEndpoints, domain: &Label, name: &Label, binding: &Binding) -> [Guard; 2] {
+    let interface = local.writes.lock(Item::Interface(binding::describe(binding))).await;
+    [interface, local.writes.lock_facts(domain, name).await]
 }
 
-/// Returns the endpoint if it is allowed on this host, and no other endpoint uses the requested interface or namespace.
-pub(super) fn check<'a>(
-    local: &LocalEndpoints,
-    view: &'a View,
-    name: &Label,
-    binding: &Binding,
-) -> Result<&'a EndpointView, ApiError> {
-    let domain = &view.domain;
-    let seen = view
+/// Returns a view with the endpoint if it is allowed on this host, and no other endpoint uses the requested interface or
+/// namespace. Inactive attachments and standby ports of other domains count too, because they could take it later.
+pub(super) fn check(local: &LocalEndpoints, domain: &Label, name: &Label, binding: &Binding) -> Result<View, ApiError> {
+    let (here, users) = (local.membership.id(), users(local, binding));
+    let names = Vec::from_iter(users.iter().map(|(_, user)| user).chain([name]).cloned());
+    let view = local
+        .views
+        .endpoints(domain, &names)
+        .ok_or_else(|| domain_not_found(domain))?;
+    let endpoint = view
         .endpoints
         .get(name)
         .ok_or_else(|| object_not_found(Kind::Endpoint, domain, name))?;
-    allowed(local, domain, name, seen)?;
-    match other_user(local, view, name, binding) {
-        None => Ok(seen),
+    allowed(local, domain, name, endpoint)?;
+    let is_active = |user: &EndpointView| {
+        let attachment = user.attachment.as_ref().filter(|(host, _)| *host == here);
+        user.standby.get(&here) == Some(binding) || attachment.is_some_and(|(_, own)| own.binding == *binding)
+    };
+    let other = users
+        .iter()
+        .find(|(of, user)| of != domain || user != name && view.endpoints.get(user).is_some_and(is_active));
+    match other.map(|(domain, user)| format!("{domain}/{user}")) {
+        None => Ok(view),
         Some(other) if *binding == Binding::Host => Err(ApiError::refused(format!(
             "a host has only one host port, and here that is {other}; detach it first"
         ))),
@@ -69,12 +52,12 @@ pub(super) fn check<'a>(
     }
 }
 
-fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &EndpointView) -> Result<(), ApiError> {
+fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, endpoint: &EndpointView) -> Result<(), ApiError> {
     let names = local.views.node_names();
-    if seen.spec.allowed_hosts.allow(names.get(&local.membership.id())) {
+    if endpoint.spec.allowed_hosts.allow(names.get(&local.membership.id())) {
         return Ok(());
     }
-    let hosts: Vec<String> = seen.spec.allowed_hosts.iter().map(ToString::to_string).collect();
+    let hosts: Vec<String> = endpoint.spec.allowed_hosts.iter().map(ToString::to_string).collect();
     Err(ApiError::refused(format!(
         "{domain}/{name} may not be attached on {}: its allowedHosts are {}",
         local.views.node_name(),
@@ -82,30 +65,18 @@ fn allowed(local: &LocalEndpoints, domain: &Label, name: &Label, seen: &Endpoint
     )))
 }
 
-/// Finds another endpoint that uses the same interface or namespace on this host. This includes inactive attachments
-/// and standby ports of other domains, because they could take the interface later.
-fn other_user(local: &LocalEndpoints, view: &View, name: &Label, binding: &Binding) -> Option<String> {
-    let here = local.membership.id();
-    let uses = |seen: &EndpointView| {
-        seen.standby.get(&here) == Some(binding)
-            || seen
-                .attachment
-                .as_ref()
-                .is_some_and(|(host, it)| *host == here && it.binding == *binding)
-    };
-    if let Some((other, _)) = view.endpoints.iter().find(|(other, seen)| *other != name && uses(seen)) {
-        return Some(format!("{}/{other}", view.domain));
-    }
+/// The domains and endpoints for which this host has published the binding.
+fn users(local: &LocalEndpoints, binding: &Binding) -> Vec<(Label, Label)> {
     local.membership.read(|replica| {
-        replica.scopes().find_map(|scope| match scope {
-            Scope::Domain(other) if *other != view.domain => {
-                let fact = replica
-                    .facts_from(scope, here)
-                    .find(|fact| bound_to(fact).as_ref() == Some(binding))?;
-                Some(format!("{other}/{}", fact.key.name))
-            }
-            _ => None,
-        })
+        let own = replica
+            .scopes()
+            .flat_map(|scope| replica.facts_from(scope, local.membership.id()));
+        let matching = own.filter(|fact| bound_to(fact).as_ref() == Some(binding));
+        let users = matching.filter_map(|fact| match &fact.scope {
+            Scope::Domain(domain) => Some((domain.clone(), fact.key.name.parse().ok()?)),
+            Scope::System => None,
+        });
+        users.collect()
     })
 }
 

@@ -16,7 +16,6 @@ use super::local::LocalEndpoints;
 use super::{binding, detach, placement};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attached, Release};
-use crate::display::domain_not_found;
 use crate::reconcile::directory::Workload;
 
 /// Prepares this host for a VM's live migration: programs a standby port and the domain's tables, but does not move the
@@ -31,13 +30,9 @@ pub(super) async fn prepare(
         return Err(ApiError::bad_request("standby requires interface"));
     };
     local.require_workload_facts()?;
-    let guard = local.writes.lock().await;
-    let view = local
-        .views
-        .read_without_policies(domain)
-        .ok_or_else(|| domain_not_found(domain))?;
-    let seen = placement::check(local, &view, name, &binding)?;
-    match seen
+    let guard = placement::lock(local, domain, name, &binding).await;
+    let view = placement::check(local, domain, name, &binding)?;
+    match view.endpoints[name]
         .attachment
         .as_ref()
         .filter(|(host, _)| *host == local.membership.id())

@@ -192,7 +192,10 @@ impl<'a> Allocator<'a> {
             }
         }
         drop(content);
-        directory
+        self.local
+            .context
+            .reconcile
+            .gateways
             .write()
             .ports
             .retain(|number, _| self.ports.contains_key(number));

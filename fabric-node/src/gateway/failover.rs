@@ -64,7 +64,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
                         Err(error) => tracing::warn!(%error, "cannot program gateways"),
                     }
                 }
-                let old = std::mem::replace(&mut reconcile.directory.write().uplinks, statuses.clone());
+                let old = std::mem::replace(&mut reconcile.gateways.write().uplinks, statuses.clone());
                 for (id, it) in statuses
                     .iter()
                     .filter(|(id, it)| old.get(id).is_some_and(|old| old.nodes != it.nodes))
@@ -103,7 +103,7 @@ async fn bgp_round(local: &LocalEndpoints, monitor: &mut GatewayMonitor, wanted:
     else {
         return false;
     };
-    let known = &mut local.context.reconcile.directory.write().bgp;
+    let known = &mut local.context.reconcile.gateways.write().bgp;
     let has_changed = known.nodes != status.nodes;
     if has_changed || known.problem != status.problem {
         tracing::info!(nodes = ?status.nodes, problem = status.problem, "gateway nodes changed");

@@ -15,9 +15,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
-use crate::reconcile::directory::Content;
-use crate::rpc::{Client, TRANSLATIONS_PAGE};
+use crate::reconcile::Handle;
+use crate::rpc::Client;
 
+/// As many as fit in one frame.
+const CONNECTIONS_PER_CALL: usize = 8192;
 /// The cluster version that has the call.
 const SINCE: u16 = 8;
 /// Minimum interval between scans.
@@ -43,7 +45,7 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
     let mut pause = REST;
     loop {
         sleep(pause).await;
-        let domains = domains(&context.reconcile.directory.read(), context.membership.id());
+        let domains = domains(&context.reconcile, context.membership.id());
         if domains.is_empty() || context.membership.upgrade().agreed < SINCE {
             reported.clear();
             continue;
@@ -80,7 +82,8 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
     }
 }
 
-fn domains(content: &Content, here: NodeId) -> Vec<Domain> {
+fn domains(reconcile: &Handle, here: NodeId) -> Vec<Domain> {
+    let (content, local_ids) = (reconcile.directory.read(), reconcile.local_ids.read());
     let domains = content.domains.iter().filter_map(|(name, domain)| {
         let nodes = content
             .gateways(name)
@@ -95,7 +98,7 @@ fn domains(content: &Content, here: NodeId) -> Vec<Domain> {
         }
         let local = domain.edge.members.values().filter(|member| member.host == here);
         let endpoints = BTreeSet::from_iter(local.map(|member| member.station));
-        let local_id = content.ids.get(name).filter(|_| !endpoints.is_empty())?.domain;
+        let local_id = local_ids.get(name).filter(|_| !endpoints.is_empty())?.domain;
         Some(Domain {
             name: name.clone(),
             local_id,
@@ -117,7 +120,7 @@ async fn report(context: &Context, domain: &Domain, node: NodeId, before: &Conne
         (Vec::from_iter(open.difference(before).copied()), false),
     ];
     for (connections, are_closed) in changes {
-        for page in connections.chunks(TRANSLATIONS_PAGE) {
+        for page in connections.chunks(CONNECTIONS_PER_CALL) {
             let call = Client::new(context, node, CALL_TIMEOUT).inbound(domain.name.clone(), page.to_vec(), are_closed);
             if !matches!(call.await, Ok(true)) {
                 return false;

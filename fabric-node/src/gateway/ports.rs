@@ -162,7 +162,7 @@ impl<'a> DomainPorts<'a> {
             local
                 .context
                 .reconcile
-                .directory
+                .gateways
                 .write()
                 .ports
                 .insert(user.workload.id.endpoint, user.status(&blocks, &used));
@@ -214,13 +214,14 @@ impl<'a> DomainPorts<'a> {
     /// The other hosts that the routers may choose for the domain's gateways with BGP.
     fn ready_bgp_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
         let content = self.local.context.reconcile.directory.read();
+        let state = self.local.context.reconcile.gateways.read();
         let gateways = content.gateways(domain);
         let nodes = gateways
             .filter(|it| it.spec.bgp.is_some())
             .flat_map(|it| it.nodes.iter().flatten());
         let ready = nodes.filter_map(|node| match node {
             Location::Host(host)
-                if content
+                if state
                     .bgp
                     .nodes
                     .get(node)
@@ -236,9 +237,10 @@ impl<'a> DomainPorts<'a> {
     /// The other hosts that are the active nodes of the domain's gateways without BGP.
     fn active_nodes(&self, domain: &DomainName) -> BTreeSet<NodeId> {
         let content = self.local.context.reconcile.directory.read();
+        let state = self.local.context.reconcile.gateways.read();
         let gateways = content.gateways(domain);
         let active = gateways.filter(|it| it.spec.bgp.is_none()).filter_map(|gateway| {
-            let position = content
+            let position = state
                 .uplinks
                 .get(&gateway.failover_group())
                 .map_or(0, |it| it.uplink.active);

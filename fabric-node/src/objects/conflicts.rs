@@ -229,11 +229,9 @@ fn check_admission(
     taken: &Intent,
 ) -> Result<(), ApiError> {
     let what = title(kind, domain, name);
+    let catalogue = store.views.catalogue([domain]);
     let details: Vec<Detail> = match &taken.body {
-        None => match store
-            .views
-            .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, false))
-        {
+        None => match admission::delete(&catalogue, domain, kind, name, false) {
             Ok(_) | Err(DeleteError::NotFound { .. }) => Vec::new(),
             Err(DeleteError::Needed { dependants, .. }) => dependants
                 .iter()
@@ -248,9 +246,7 @@ fn check_admission(
             let unreadable = |_| ApiError::refused(format!("this release cannot read that version of {what}"));
             let spec = Spec::decode(kind, body).map_err(unreadable)?;
             let (domain, name) = (domain.clone(), name.clone());
-            let verdicts = store
-                .views
-                .with_catalogue(|catalogue| admit(catalogue, &[Object { domain, name, spec }]));
+            let verdicts = admit(&catalogue, &[Object { domain, name, spec }]);
             let refusals = verdicts.into_values().filter_map(Result::err).flatten();
             refusals
                 .map(|refusal| Detail {

@@ -2,11 +2,11 @@
 //! power cut.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use datapath::PortState;
 use membership::id::{Label, Scope};
-use overlay::catalogue::Catalogue;
 use overlay::fact::{Attachment, Binding, Content as _};
 use overlay::object::{EndpointSpec, Kind};
 use tokio::sync::Mutex;
@@ -16,6 +16,9 @@ use super::delete::{ObjectRef, delete};
 use super::store::ObjectStore;
 use crate::api::backend::Author;
 use crate::api::types::DeleteQuery;
+use crate::blocking::blocking;
+use crate::locks::PerKey;
+use crate::write_lock::Item;
 
 /// An endpoint that two scans in a row find without a port was left by an interrupted set-up or teardown.
 const SCAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -24,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Held from finding an endpoint dead until it is deleted, so that a new endpoint of the same name is never deleted
 /// instead.
-static DELETING: Mutex<()> = Mutex::const_new(());
+static DELETING: LazyLock<PerKey<Id, Mutex<()>>> = LazyLock::new(PerKey::default);
 
 /// A domain and an endpoint.
 type Id = (Label, Label);
@@ -34,13 +37,13 @@ pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
     scans.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut suspects = BTreeSet::new();
     loop {
-        delete_ended(store).await;
+        delete_ended(store, |_| true).await;
         tokio::time::sleep(PAUSE).await;
         tokio::select! {
             () = stop.cancelled() => return,
             Ok(()) = applied.changed() => {}
             _ = scans.tick() => {
-                let earlier = std::mem::replace(&mut suspects, without_port(store));
+                let earlier = std::mem::replace(&mut suspects, blocking(|| without_port(store)));
                 for id in earlier.intersection(&suspects) {
                     delete_if_dead(store, id).await;
                 }
@@ -49,8 +52,8 @@ pub(crate) async fn run(store: &ObjectStore, stop: CancellationToken) {
     }
 }
 
-/// Deletes the endpoints whose ports have lost their namespace.
-pub(crate) async fn delete_ended(store: &ObjectStore) {
+/// Deletes the endpoints of the wanted domains whose ports have lost their namespace.
+pub(crate) async fn delete_ended(store: &ObjectStore, is_wanted: impl Fn(&Label) -> bool) {
     let mut waiting = Vec::new();
     for (domain, applied) in &store.context.reconcile.applied().borrow().domains {
         let ports = applied
@@ -59,36 +62,46 @@ pub(crate) async fn delete_ended(store: &ObjectStore) {
             .filter(|(_, port)| matches!(port, PortState::Waiting(_)));
         waiting.extend(ports.map(|(name, _)| (domain.clone(), name.clone())));
     }
-    for id in waiting.iter().filter(|id| own_binding(store, id).is_some()) {
+    waiting.retain(|id| is_wanted(&id.0) && own_binding(store, id).is_some());
+    for id in &waiting {
         delete_if_dead(store, id).await;
     }
 }
 
 fn without_port(store: &ObjectStore) -> BTreeSet<Id> {
-    let (catalogue, node) = (
-        store.views.with_catalogue(Catalogue::clone),
-        store.membership.id().to_string(),
-    );
-    let applied = store.context.reconcile.applied().borrow().clone();
-    let mut found = BTreeSet::new();
-    for (domain, applied) in &applied.domains {
-        let endpoints = catalogue.domain(domain).into_iter().flat_map(|it| it.endpoints.iter());
-        let own = endpoints.filter(|(name, spec)| runs_on(spec, &node) && !applied.ports.contains_key(*name));
+    let (node, mut found) = (store.membership.id().to_string(), BTreeSet::new());
+    for domain in store.views.domains() {
+        let catalogue = store.views.catalogue([&domain]);
+        let endpoints = catalogue
+            .domain(&domain)
+            .into_iter()
+            .flat_map(|contents| contents.endpoints.iter());
+        let own = endpoints.filter(|(_, spec)| runs_on(spec, &node));
         found.extend(own.map(|(name, _)| (domain.clone(), name.clone())));
     }
+    let applied = store.context.reconcile.applied();
+    let domains = &applied.borrow().domains;
+    found.retain(|(domain, name)| {
+        domains
+            .get(domain)
+            .is_some_and(|applied| !applied.ports.contains_key(name))
+    });
     found
 }
 
 async fn delete_if_dead(store: &ObjectStore, id @ (domain, name): &Id) {
-    let (_deleting, node) = (DELETING.lock().await, store.membership.id().to_string());
-    if !store.views.with_catalogue(|it| {
-        it.domain(domain)
-            .and_then(|it| it.endpoints.get(name))
-            .is_some_and(|spec| runs_on(spec, &node))
-    }) {
+    let (_deleting, node) = (
+        DELETING.of(id.clone()).lock_owned().await,
+        store.membership.id().to_string(),
+    );
+    let catalogue = store.views.catalogue([domain]);
+    let spec = catalogue
+        .domain(domain)
+        .and_then(|contents| contents.endpoints.get(name));
+    if !spec.is_some_and(|spec| runs_on(spec, &node)) {
         return;
     }
-    let _attaching = store.writes.lock_endpoint(domain, name).await;
+    let _attaching = store.writes.lock(Item::Attach(domain.clone(), name.clone())).await;
     if is_dead(store, id).await {
         let endpoint = ObjectRef {
             kind: Kind::Endpoint,
@@ -125,8 +138,7 @@ async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
         Some(Binding::Interface { .. } | Binding::Host) => false,
         None => store
             .views
-            .read(&domain)
-            .view
+            .endpoint(&domain, &name)
             .is_some_and(|view| view.endpoints.get(&name).is_some_and(|it| it.attachment.is_none())),
     }
 }

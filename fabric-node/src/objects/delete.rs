@@ -4,7 +4,6 @@ use membership::id::{Label, Scope};
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::IntentWrite;
 use overlay::admission::{self, DeleteError, hazards};
-use overlay::catalogue::Catalogue;
 use overlay::object::Kind;
 
 use super::store::ObjectStore;
@@ -38,11 +37,14 @@ pub(crate) async fn delete(
     // A cascade may reach shared objects.
     let local_only = ask.dry_run || !ask.cascade && store.is_hosted(&scope, &kind.key(name), None);
     let reach = if local_only { Reach::Local } else { Reach::Domain };
-    let (writer, guard) = store.lock_domain(author, domain, reach).await?;
-    let gone = store
-        .views
-        .with_catalogue(|catalogue| admission::delete(catalogue, domain, kind, name, ask.cascade))
-        .map_err(|error| refusal(&error, domain))?;
+    let (writer, mut guards) = store.lock_domain(author, domain, reach).await?;
+    if local_only && !ask.dry_run {
+        // The deletion also withdraws the attachment.
+        guards.push(store.writes.lock_facts(domain, name).await);
+    }
+    let catalogue = store.views.catalogue([domain]);
+    let gone =
+        admission::delete(&catalogue, domain, kind, name, ask.cascade).map_err(|error| refusal(&error, domain))?;
     privilege::check(
         store,
         author,
@@ -67,8 +69,12 @@ pub(crate) async fn delete(
     let endpoints: Vec<&Label> = endpoints.map(|(_, name)| name).collect();
     let cut_off = read::attachments(store, domain, &endpoints);
     let mut warnings = Vec::from_iter(cut_off.iter().map(|(name, at)| warning(domain, name, at)));
-    let released = |catalogue: &Catalogue| Some(hazards::released_ports(catalogue.domain(domain)?, &[], &gone));
-    warnings.extend(store.views.with_catalogue(released).into_iter().flatten());
+    warnings.extend(
+        catalogue
+            .domain(domain)
+            .and_then(|contents| hazards::released_ports(contents, &[], &gone)),
+    );
+    drop(catalogue);
     let mut answer = Deleted {
         deleted,
         warnings,
@@ -93,7 +99,7 @@ pub(crate) async fn delete(
             .await;
         marks.push(written.map_err(|error| version::write_error(store, error, &guarded))?);
     }
-    drop((guard, writer));
+    drop((guards, writer));
     tracing::info!(%author, %domain, %kind, %name, objects = gone.len(), "deleted");
     answer.replicated = replicas::wait(&store.views, &marks, ask.replicas).await;
     Ok((answer, Vec::new()))

@@ -1,12 +1,12 @@
 //! Checks that a user with the editor role may make a change. This runs before admission, whose errors may reveal other
 //! domains.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::{Label, Scope};
 use membership::record::{Intent, Key};
 use overlay::admission::privilege::{changes_host_routes, needs_admin, protecting_chain};
-use overlay::catalogue::{Catalogue, Contents};
+use overlay::catalogue::Contents;
 use overlay::object::{Kind, Spec};
 use overlay::view::fact::{Attachment, Binding, Content as _, FactKind};
 
@@ -22,9 +22,12 @@ pub(super) fn check<'a>(
     changes: impl IntoIterator<Item = (&'a Label, Kind, &'a Label, Option<&'a Spec>)>,
 ) -> Result<(), ApiError> {
     let Author::Restricted(..) = author else { return Ok(()) };
-    let (catalogue, empty) = (store.views.with_catalogue(Catalogue::clone), Contents::default());
+    let (mut catalogues, empty) = (BTreeMap::new(), Contents::default());
     for (domain, kind, name, new) in changes {
         author.check(domain.as_str(), true)?;
+        let catalogue = catalogues
+            .entry(domain)
+            .or_insert_with(|| store.views.catalogue([domain]));
         let contents = catalogue.domain(domain).unwrap_or(&empty);
         let old = contents.get(kind, name);
         let what = match protecting_chain(contents, kind, name) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use membership::id::{Label, NodeId, Scope};
-use membership::record::{Fact, Key};
+use membership::record::Fact;
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
 use overlay::compile::networks;
@@ -22,7 +22,6 @@ use super::version;
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attachment, Condition, Object, ObjectStatus, PeerState};
 use crate::blocking::blocking;
-use crate::changes::endpoint_of;
 use crate::display::{domain_not_found, object_not_found, peer_state, rfc3339};
 use crate::endpoint::binding;
 use crate::reconcile::applied::AppliedState;
@@ -43,9 +42,11 @@ pub(crate) fn list_named(
     domain: Option<&Label>,
     names: Option<&BTreeSet<Label>>,
 ) -> Result<Vec<Object>, ApiError> {
-    let is_named = |name: &Label| names.is_none_or(|it| it.contains(name));
-    let is_wanted =
-        |key: &Key| concerns(kind, key) && (names.is_none() || endpoint_of(key).is_none_or(|it| is_named(&it)));
+    let view = |domain| match names {
+        _ if kind != Kind::Endpoint => store.views.endpoints(domain, &[]),
+        Some(names) => store.views.endpoints(domain, &Vec::from_iter(names.iter().cloned())),
+        None => store.views.read_endpoints(domain),
+    };
     let domains: Vec<Label> = match domain {
         Some(domain) => vec![domain.clone()],
         None => store.views.domains().into_iter().collect(),
@@ -53,22 +54,13 @@ pub(crate) fn list_named(
     let reader = Reader::new(store);
     let mut objects = Vec::new();
     for name in &domains {
-        match blocking(|| store.views.read_matching(name, is_wanted).view) {
-            Some(view) => objects.extend(reader.objects(name, &view, kind, is_named)),
+        match view(name) {
+            Some(view) => objects.extend(reader.objects(name, &view, kind, names)),
             None if domain.is_some() => return Err(domain_not_found(name)),
             None => {}
         }
     }
     Ok(objects)
-}
-
-/// Whether a list of this kind needs the record in its view. The others make up most of a large domain.
-fn concerns(kind: Kind, key: &Key) -> bool {
-    match Kind::ALL.into_iter().find(|it| it.as_str() == &*key.kind) {
-        Some(Kind::Domain | Kind::Network) => true,
-        Some(Kind::SecurityPolicy | Kind::LoadBalancer) => false,
-        _ => kind == Kind::Endpoint,
-    }
 }
 
 /// Describes one object. With `programmed`, also asks the domain's hosts whether they have applied it.
@@ -80,7 +72,9 @@ pub(crate) async fn describe(
     programmed: bool,
 ) -> Result<Object, ApiError> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain, kind).ok_or_else(|| domain_not_found(domain))?;
+    let view = reader
+        .domain(domain, kind, name)
+        .ok_or_else(|| domain_not_found(domain))?;
     let found = reader.single(domain, &view, kind, name);
     let mut object = found.ok_or_else(|| object_not_found(kind, domain, name))?;
     if programmed {
@@ -95,14 +89,16 @@ pub(crate) async fn describe(
 /// The current state of one object, if it exists.
 pub(crate) fn find(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Option<Object> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain, kind)?;
+    let view = reader.domain(domain, kind, name)?;
     reader.single(domain, &view, kind, name)
 }
 
 /// The current attachments of those `endpoints` that are attached.
 pub(crate) fn attachments(store: &ObjectStore, domain: &Label, endpoints: &[&Label]) -> Vec<(Label, Attachment)> {
     let reader = Reader::new(store);
-    let view = reader.domain(domain, Kind::Endpoint);
+    let view = store
+        .views
+        .endpoints(domain, &Vec::from_iter(endpoints.iter().copied().cloned()));
     let of = |name: &&Label| {
         let (at, attachment) = view.as_ref()?.endpoints.get(*name)?.attachment.as_ref()?;
         Some(((*name).clone(), reader.attachment(*at, attachment)))
@@ -118,7 +114,7 @@ fn marks(store: &ObjectStore, kind: Kind, domain: &Label, name: &Label) -> Vec<M
     if kind == Kind::Endpoint {
         let attachment = overlay::fact::Attachment::key(name);
         marks.extend(store.membership.read(|replica| {
-            let facts = replica.facts(&scope).filter(|fact| fact.key == attachment);
+            let facts = replica.facts_with_key(&scope, &attachment);
             let mark = |fact: &Fact| Mark::Facts {
                 origin: fact.origin,
                 scope: scope.clone(),
@@ -154,16 +150,17 @@ impl<'a> Reader<'a> {
     }
 
     /// The view that the status of one object of this kind needs.
-    fn domain(&self, name: &Label, kind: Kind) -> Option<View> {
-        blocking(|| match kind {
-            Kind::Network => self.store.views.read_without_policies(name),
-            _ => self.store.views.read_endpoints(name),
-        })
+    fn domain(&self, domain: &Label, kind: Kind, name: &Label) -> Option<View> {
+        match kind {
+            Kind::Network => self.store.views.read_without_policies(domain),
+            Kind::Endpoint => self.store.views.endpoint(domain, name),
+            _ => self.store.views.endpoints(domain, &[]),
+        }
     }
 
     /// One object, with the status that is too costly for a list.
     fn single(&self, domain: &Label, view: &View, kind: Kind, name: &Label) -> Option<Object> {
-        let mut object = self.objects(domain, view, kind, |it| it == name).pop()?;
+        let mut object = self.objects(domain, view, kind, Some(&[name.clone()].into())).pop()?;
         if kind == Kind::Network {
             let full = blocking(|| view.full_subnets(name));
             object.status.full_subnets = full.iter().map(ToString::to_string).collect();
@@ -171,29 +168,35 @@ impl<'a> Reader<'a> {
         Some(object)
     }
 
-    fn objects(&self, domain: &Label, view: &View, kind: Kind, is_wanted: impl Fn(&Label) -> bool) -> Vec<Object> {
+    fn objects(&self, domain: &Label, view: &View, kind: Kind, names: Option<&BTreeSet<Label>>) -> Vec<Object> {
         let scope = Scope::Domain(domain.clone());
         let segments = match kind {
             Kind::Network => networks(view),
             _ => BTreeMap::new(),
         };
-        let records: Vec<(Label, Siblings)> = self.store.membership.read(|replica| {
-            let named = replica
+        let records: Vec<Siblings> = self.store.membership.read(|replica| match names {
+            Some(names) => names
+                .iter()
+                .filter_map(|name| replica.intent(&scope, &kind.key(name)).cloned())
+                .collect(),
+            None => replica
                 .intents_of(&scope, kind.as_str())
-                .filter_map(|(key, it)| Some((Kind::of_key(key)?.1, it)));
-            let wanted = named.filter(|(name, _)| is_wanted(name));
-            wanted.map(|(name, versions)| (name, versions.clone())).collect()
+                .map(|(_, versions)| versions.clone())
+                .collect(),
         });
-        let object =
-            |(name, versions): (Label, Siblings)| self.object(view, (kind, &name), &versions, segments.get(&name));
-        blocking(|| records.into_iter().filter_map(object).collect())
+        let object = |versions: &Siblings| {
+            let (_, name) = Kind::of_key(&versions.visible().key)?;
+            self.object(view, kind, &name, versions, segments.get(&name))
+        };
+        blocking(|| records.iter().filter_map(object).collect())
     }
 
     /// Builds the API form of an object, or `None` if it is deleted. `segment` is set only for a Network.
     fn object(
         &self,
         view: &View,
-        (kind, name): (Kind, &Label),
+        kind: Kind,
+        name: &Label,
         versions: &Siblings,
         segment: Option<&Segment>,
     ) -> Option<Object> {

@@ -52,7 +52,7 @@ pub(crate) async fn rollback(
     let (view, names) = (blocking(|| store.views.read(domain).view), store.views.node_names());
     obstacles.extend(attached_endpoints(view.as_ref(), &names, domain, &changes));
     if obstacles.is_empty() {
-        obstacles = blocking(|| admission_errors(store.views.with_catalogue(Catalogue::clone), domain, &changes));
+        obstacles = blocking(|| admission_errors(store.views.catalogue([domain]), domain, &changes));
     }
     check_feasible(domain, &changes, obstacles)?;
     let done = RolledBack {
@@ -93,7 +93,9 @@ fn skip_containers(changes: &mut Vec<Change>) {
 fn skip_protected(store: &ObjectStore, domain: &Label, changes: &mut Vec<Change>) {
     let protected = store
         .views
-        .with_catalogue(|it| it.domain(domain).map(protected_objects))
+        .catalogue([domain])
+        .domain(domain)
+        .map(protected_objects)
         .unwrap_or_default();
     changes.retain(|change| {
         Kind::of_key(&change.key).is_none_or(|object| !protected.contains(&object))

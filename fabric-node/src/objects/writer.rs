@@ -18,6 +18,7 @@ use crate::api::backend::Author;
 use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::error::ApiError;
 use crate::etcd_store::{Lock, Resource, WriteFailure};
+use crate::write_lock::{Guard, Item};
 
 /// Permission to write objects. With etcd, no other node writes to the same domains while it exists.
 pub(super) struct ObjectWriter<'a> {
@@ -66,15 +67,19 @@ impl ObjectStore {
         author: &Author,
         domain: &Label,
         reach: Reach,
-    ) -> Result<(ObjectWriter<'_>, Box<dyn Send + '_>), ApiError> {
+    ) -> Result<(ObjectWriter<'_>, Vec<Guard>), ApiError> {
         let own = Resource::Domain(domain.clone());
         let writer = match reach {
             Reach::Local => self.local_writer(),
             Reach::Domain => self.writer([own].into()).await?,
             Reach::Cluster => self.writer([own, Resource::VnisAndExternalAddresses].into()).await?,
         };
-        let guard = unless_client_leaves(self.writes.lock_domain(author, domain)).await?;
-        Ok((writer, guard))
+        let mut guards = vec![unless_client_leaves(self.writes.lock_domain(domain)).await?];
+        // An editor's slow request must not delay other domains.
+        if matches!(reach, Reach::Cluster) && !matches!(author, Author::Restricted(..)) {
+            guards.push(self.writes.lock(Item::VnisAndExternalAddresses).await);
+        }
+        Ok((writer, guards))
     }
 
     /// Whether this write, or deletion without a `spec`, concerns only a hosted object of this node.

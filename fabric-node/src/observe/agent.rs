@@ -129,12 +129,11 @@ impl Agent {
         let answer = match rpc::decode(call).map_err(|error| error.to_string())? {
             Call::Health => encode((
                 Vec::from_iter(report::all_peers(&self.node).into_iter().map(PeerV6::from)),
-                gateways::reports(&self.node.reconcile.directory),
+                gateways::reports(&self.node.reconcile),
             )),
-            Call::HealthWithEncryption => encode((
-                report::all_peers(&self.node),
-                gateways::reports(&self.node.reconcile.directory),
-            )),
+            Call::HealthWithEncryption => {
+                encode((report::all_peers(&self.node), gateways::reports(&self.node.reconcile)))
+            }
             Call::Flows(domain, filter) => self.flows(&domain, filter).await.and_then(encode),
             Call::FlowsWithSteps(domain, filter) => self.flows(&domain, filter).await.and_then(|(records, more)| {
                 let complete = records
@@ -142,7 +141,7 @@ impl Agent {
                     .map(|it| (it, &it.step, it.rules.iter().any(|rule| rule.rejects), it.seen.zone));
                 encode((Vec::from_iter(complete), more))
             }),
-            Call::Usage(domain) => self.host_usage(&domain).await.and_then(encode),
+            Call::Usage(domain) => self.host_usage(&domain).and_then(encode),
             Call::Routing(tuple) => self.maps.routing(tuple).map_err(internal).and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),
             Call::Poll(id) => self.poll(id).await,
@@ -279,9 +278,9 @@ impl Agent {
 
     /// Resolves rule indices to policy names. Discards the samples if their local ID now belongs to another domain.
     fn records(&self, domain: &Label, all: Vec<Observed>) -> Vec<Record> {
-        let directory = self.node.reconcile.directory.read();
+        let local_ids = self.node.reconcile.local_ids.read();
         let record = |seen: Observed| {
-            let ids = directory.ids.get(domain).filter(|it| it.domain == seen.domain)?;
+            let ids = local_ids.get(domain).filter(|it| it.domain == seen.domain)?;
             Some(Record {
                 rules: ids.decisions(&seen).filter(|it| !it.allows).collect(),
                 step: ids.step(&seen),
@@ -292,7 +291,7 @@ impl Agent {
     }
 
     fn local_id(&self, domain: &Label) -> Option<u32> {
-        Some(self.node.reconcile.directory.read().ids.get(domain)?.domain)
+        Some(self.node.reconcile.local_ids.read().get(domain)?.domain)
     }
 
     fn port(&self, domain: &Label, endpoint: &Label) -> Option<PortId> {

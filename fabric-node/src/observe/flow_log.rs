@@ -134,8 +134,8 @@ impl FlowLog {
 
     fn lines(&mut self, batch: Vec<(&'static str, Observed)>) -> Vec<Line> {
         let (mut domains, host) = (HashMap::<_, Vec<_>>::new(), self.agent.node.views.node_name());
-        let directory = self.agent.node.reconcile.directory.read();
-        let by_id: HashMap<_, _> = directory.ids.iter().map(|it| (it.1.domain, it)).collect();
+        let local_ids = self.agent.node.reconcile.local_ids.read();
+        let by_id: HashMap<_, _> = local_ids.iter().map(|it| (it.1.domain, it)).collect();
         for (event, seen) in batch {
             if let Some((domain, ids)) = by_id.get(&seen.domain) {
                 domains.entry(Label::clone(domain)).or_default().push((
@@ -148,8 +148,8 @@ impl FlowLog {
                 ));
             }
         }
-        self.names.retain(|(it, _), _| directory.ids.contains_key(it));
-        drop(directory);
+        self.names.retain(|(it, _), _| local_ids.contains_key(it));
+        drop(local_ids);
         let mut lines = Vec::new();
         for (domain, records) in domains {
             let zones = BTreeSet::from_iter(records.iter().map(|(_, it)| it.seen.zone));

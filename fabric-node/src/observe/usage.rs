@@ -23,9 +23,9 @@ pub(super) struct HostUsage {
 }
 
 impl Agent {
-    pub(super) async fn host_usage(&self, domain: &Label) -> Result<HostUsage, ApiError> {
+    pub(super) fn host_usage(&self, domain: &Label) -> Result<HostUsage, ApiError> {
         let reconcile = &self.node.reconcile;
-        let connections = reconcile.with_datapath(|it| it.connections_by_domain()).await?;
+        let connections = reconcile.read(datapath::Reader::connections_by_domain)?;
         let full = reconcile
             .applied()
             .borrow()
@@ -46,10 +46,7 @@ impl Agent {
         let (call, mut coverage) = (Call::Usage(domain.clone()), Coverage::default());
         let answers = self.call_all::<HostUsage>(hosts, &call, &mut coverage).await;
         let connections = answers.values().map(|it| it.connections).max().unwrap_or(0);
-        status.quota = self
-            .node
-            .views
-            .with_catalogue(|it| quota(it.domain(domain), connections));
+        status.quota = quota(self.node.views.catalogue([domain]).domain(domain), connections);
         for (host, usage) in answers {
             let condition = |excess| {
                 Condition::new(

@@ -4,16 +4,15 @@
 //! The datapath answers ARP and ND itself, so workloads never see a reply from the new owner of a reused address and
 //! would keep a stale neighbour entry.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
 use datapath::ServiceSender;
 use etherparse::PacketBuilder;
-use overlay::name::{DomainName, Mac, Vni};
+use overlay::name::{Mac, Vni};
 
+use super::compile::Update;
 use super::directory::Directory;
-use super::incremental::Update;
 
 /// Per domain. Addresses are remembered after their endpoint is deleted, so churn in a huge subnet needs a bound.
 const KNOWN_MAX: usize = 1 << 18;
@@ -23,24 +22,18 @@ const ND_HOP_LIMIT: u8 = 255;
 pub(crate) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 
-pub(crate) struct Announcer {
-    sender: Arc<ServiceSender>,
+/// The announcer of one domain.
+#[derive(Debug, Default)]
+pub(super) struct Announcer {
     /// The last MAC address of each IP address.
-    known: BTreeMap<DomainName, HashMap<(Vni, IpAddr), Mac>>,
+    known: HashMap<(Vni, IpAddr), Mac>,
 }
 
 impl Announcer {
-    pub(crate) fn new(sender: Arc<ServiceSender>) -> Self {
-        Self {
-            sender,
-            known: BTreeMap::new(),
-        }
-    }
-
     /// Announces the addresses whose MAC address the applied update changed.
-    pub(super) fn announce_changes(&mut self, domain: &DomainName, order: &Update, directory: &Directory) {
-        let (forwarding, changed) = match order {
-            Update::Remove => return drop(self.known.remove(domain)),
+    pub(super) fn announce_changes(&mut self, update: &Update, directory: &Directory, sender: &ServiceSender) {
+        let (forwarding, changed) = match update {
+            Update::Remove => return *self = Self::default(),
             Update::Replace(forwarding) => (forwarding, None),
             Update::Change(change) => (&change.forwarding, Some(&change.stations)),
         };
@@ -64,7 +57,7 @@ impl Announcer {
                     .map(|address| ((segment.vni, router.mac), *address, true)),
             )
         });
-        let known = self.known.entry(domain.clone()).or_default();
+        let known = &mut self.known;
         if known.len() > KNOWN_MAX {
             known.clear();
         }
@@ -74,13 +67,12 @@ impl Announcer {
                     IpAddr::V4(v4) => arp_request(mac.octets(), v4, v4),
                     IpAddr::V6(v6) => advertisement(mac.octets(), v6, is_router),
                 };
-                for workload in directory
-                    .read()
-                    .workloads
-                    .values()
-                    .filter(|it| it.port.vni == vni && it.domain == *domain && it.port.mac != mac)
+                for workload in
+                    directory.read().workloads.values().filter(|local| {
+                        local.port.vni == vni && local.domain == forwarding.domain && local.port.mac != mac
+                    })
                 {
-                    self.sender.send(workload.id, &frame);
+                    sender.send(workload.id, &frame);
                 }
             }
         }

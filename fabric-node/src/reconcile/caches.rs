@@ -6,8 +6,8 @@ use std::sync::Arc;
 use membership::claim::Claim;
 use membership::id::{Label, NodeId, Scope};
 use membership::node::Anchors;
+use membership::record::Key;
 use membership::replica::Replica;
-use overlay::catalogue::Catalogue;
 use overlay::cluster::Cluster;
 use overlay::object::Kind;
 use overlay::view::ownership::Ownership;
@@ -34,30 +34,11 @@ impl ClaimRules {
     }
 }
 
-/// The catalogue of all objects. It is built on first use, so it stays empty on a node that accepts no writes.
-#[derive(Debug, Default)]
-pub(super) struct CatalogueCache {
-    rules: ClaimRules,
-    cursor: ChangeCursor,
-    pub(super) catalogue: Catalogue,
-}
+/// The kinds whose objects can conflict with those of another domain.
+pub(super) const CLUSTER_WIDE: [Kind; 2] = [Kind::Network, Kind::Gateway];
 
-impl CatalogueCache {
-    pub(super) fn refresh(&mut self, replica: &Replica, rules: ClaimRules, verify: Verify<'_>) {
-        if self.rules != rules {
-            *self = Self {
-                rules,
-                ..Self::default()
-            };
-        }
-        for (scope, keys) in self.cursor.advance(replica) {
-            if let Scope::Domain(domain) = scope
-                && !keys.is_some_and(|keys| self.catalogue.update(replica, domain, &keys))
-            {
-                self.catalogue.read(replica, domain, verify);
-            }
-        }
-    }
+pub(super) fn is_cluster_wide(key: &Key) -> bool {
+    CLUSTER_WIDE.map(Kind::as_str).contains(&&*key.kind)
 }
 
 /// The cluster-wide state that all views share.
@@ -79,11 +60,10 @@ impl ClusterCache {
         verify: Verify<'_>,
     ) -> Arc<Cluster> {
         let mut hosts_changed = std::mem::replace(&mut self.rules, rules) != rules || self.cluster.names != names;
-        let owning = [Kind::Network, Kind::Gateway].map(Kind::as_str);
-        for (scope, keys) in self.cursor.advance(replica) {
+        for (scope, keys) in self.cursor.advance_matching(replica, is_cluster_wide) {
             match scope {
                 Scope::System => hosts_changed = true,
-                Scope::Domain(_) if keys.is_some_and(|it| it.iter().all(|key| !owning.contains(&&*key.kind))) => {}
+                Scope::Domain(_) if keys.is_some_and(|keys| keys.is_empty()) => {}
                 Scope::Domain(domain) => self.ownership.update(replica, domain, &mut self.cluster),
             }
         }

@@ -3,38 +3,29 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::RwLockWriteGuard;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard};
 
-use datapath::{BgpStatus, PortId, UplinkStatus};
+use datapath::PortId;
 use overlay::fact::Binding;
+use overlay::forwarding::backends::Health;
 use overlay::forwarding::edge::{Edge, Gateway};
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Port, Segment, Services};
 use overlay::name::{DomainName, EndpointName, Mac, NetworkName, Vni};
 use overlay::object::domain::Encryption;
 use overlay::object::services::Record;
 
-use super::incremental::Update;
-use super::local_ids::LocalIds;
-use crate::api::types::edge::EndpointPorts;
+use super::compile::Update;
+use crate::locks::Shared;
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Directory(Arc<RwLock<Content>>);
+pub(crate) struct Directory(Shared<Content>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     /// By the endpoint's local ID.
     pub(crate) workloads: HashMap<u32, Arc<Workload>>,
     pub(crate) domains: BTreeMap<DomainName, Domain>,
-    /// The state of gateway nodes, by uplink.
-    pub(crate) uplinks: BTreeMap<u64, UplinkStatus>,
-    /// The state of the gateway nodes that use BGP.
-    pub(crate) bgp: BgpStatus,
-    /// The local IDs of domains and their rules.
-    pub(crate) ids: BTreeMap<DomainName, LocalIds>,
-    /// SNAT ports by endpoint number.
-    pub(crate) ports: BTreeMap<u32, EndpointPorts>,
 }
 
 impl Content {
@@ -105,7 +96,7 @@ pub(crate) struct Domain {
 
 impl Directory {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Content> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub(crate) fn find(&self, domain: &DomainName, name: &EndpointName) -> Option<Arc<Workload>> {
@@ -127,15 +118,30 @@ impl Directory {
     }
 
     /// Records what the datapath has applied. `id` finds an endpoint's programmed port.
-    pub(crate) fn update(&self, name: &DomainName, order: &Update, id: impl Fn(&EndpointName) -> Option<PortId>) {
-        let whole = match order {
+    pub(crate) fn update(&self, name: &DomainName, update: &Update, id: impl Fn(&EndpointName) -> Option<PortId>) {
+        let whole = match update {
             Update::Replace(forwarding) => Some(Domain::new(forwarding)),
             Update::Change(_) | Update::Remove => None,
         };
-        let mut content = self.write();
-        content.workloads.retain(|_, workload| workload.domain != *name);
-        let mut domain = whole.or(content.domains.remove(name)).unwrap_or_default();
-        let forwarding = match order {
+        let edge = Arc::new(
+            update
+                .forwarding()
+                .map(|forwarding| forwarding.edge.clone())
+                .unwrap_or_default(),
+        );
+        // It is dropped after the lock is released.
+        let mut previous;
+        let mut content = self.0.write();
+        previous = content.domains.remove(name);
+        let is_unchanged = |workload: &Workload| {
+            matches!(update, Update::Change(change) if !change.endpoints.contains(&workload.name))
+                && id(&workload.name) == Some(workload.id)
+        };
+        content
+            .workloads
+            .retain(|_, workload| workload.domain != *name || is_unchanged(workload));
+        let mut domain = whole.or_else(|| previous.take()).unwrap_or_default();
+        let forwarding = match update {
             Update::Remove => return,
             Update::Replace(forwarding) => forwarding,
             Update::Change(change) => {
@@ -150,24 +156,28 @@ impl Directory {
                 &change.forwarding
             }
         };
-        content
-            .workloads
-            .extend(forwarding.ports.iter().filter_map(|(endpoint, port)| {
-                let workload = Workload {
-                    id: id(endpoint)?,
+        for (endpoint, port) in &forwarding.ports {
+            let Some((id, network)) = id(endpoint).zip(domain.networks.get(&port.network)) else {
+                continue;
+            };
+            content.workloads.entry(id.endpoint).or_insert_with(|| {
+                Arc::new(Workload {
+                    id,
                     domain: name.clone(),
                     name: endpoint.clone(),
                     port: port.clone(),
-                    network: domain.networks.get(&port.network)?.clone(),
-                };
-                Some((workload.id.endpoint, Arc::new(workload)))
-            }));
-        (domain.edge, domain.encryption) = (forwarding.edge.clone().into(), forwarding.encryption);
+                    network: network.clone(),
+                })
+            });
+        }
+        (domain.edge, domain.encryption) = (edge, forwarding.encryption);
         content.domains.insert(name.clone(), domain);
     }
 
-    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Content> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn set_health(&self, domain: &DomainName, health: Health) {
+        if let Some(domain) = self.0.write().domains.get_mut(domain) {
+            Arc::make_mut(&mut domain.edge).health = health;
+        }
     }
 
     pub(crate) fn encryption(&self, domain: &DomainName) -> Encryption {

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use datapath::PortState;
 use membership::id::Scope;
-use overlay::forwarding::Change;
 use overlay::name::{DomainName, EndpointName};
 use tokio::time::Instant;
 
-use super::Reconciler;
+use super::announce::Announcer;
 use super::applied::AppliedDomain;
-use super::incremental::{Desired, Update};
+use super::compile::{Compiler, Desired, Update};
+use super::host::{Host, JobResult};
+use super::inputs::Basis;
 use super::local_ids::LocalIds;
-use super::quarantine::Attempt;
-use super::queue::Job;
+use super::quarantine::{Attempt, Panicked};
 use super::withdraw::{LocalFacts, OutdatedFact};
 
 /// Timeout for applying one domain to the datapath.
@@ -35,11 +35,13 @@ enum ApplyError {
     #[error("cannot decode {0}: the installed state is kept until the node is upgraded or the object is applied again")]
     Undecodable(String),
     #[error(transparent)]
+    Panicked(#[from] Panicked),
+    #[error(transparent)]
     Datapath(datapath::Error),
 }
 
 /// The state of a domain's ports after an update.
-type ApplyResult = Result<BTreeMap<EndpointName, PortState>, ApplyError>;
+type Ports = BTreeMap<EndpointName, PortState>;
 
 impl From<datapath::Error> for ApplyError {
     fn from(error: datapath::Error) -> Self {
@@ -50,207 +52,215 @@ impl From<datapath::Error> for ApplyError {
     }
 }
 
-impl Reconciler {
-    /// Compiles and applies a domain, unless it is quarantined because of earlier crashes.
-    pub(super) async fn reconcile_domain(&mut self, domain: &DomainName) -> Result<(), String> {
-        let root = self.views.root(&Scope::Domain(domain.clone()));
-        let begun = self.quarantine.begin(domain, root);
-        let mut under_way = begun.map_err(|held| held.to_string())?;
-        let brought = self.compile_and_apply(domain, &mut under_way).await;
-        under_way.finish(brought.is_ok());
-        brought
-    }
+/// What one pass over a domain leaves for the next.
+#[derive(Debug, Default)]
+pub(super) struct DomainState {
+    /// `None` if the next pass must compile the domain in full.
+    pub(super) basis: Option<Basis>,
+    /// Something other than the domain's records has changed, so the next pass must not be skipped.
+    pub(super) needs_check: bool,
+    /// It is known to have nothing in the datapath.
+    pub(super) is_idle: bool,
+    is_encrypted: bool,
+    announcer: Announcer,
+}
 
-    async fn compile_and_apply(&mut self, domain: &DomainName, under_way: &mut Attempt) -> Result<(), String> {
-        let pass = self.passes_started.fetch_add(1, Ordering::SeqCst) + 1;
-        if self.health_pass(domain, pass).is_some() {
-            return Ok(());
+struct Pass<'a> {
+    host: &'a Host,
+    domain: &'a DomainName,
+    state: &'a mut DomainState,
+    number: u64,
+    compiler: Compiler<'a>,
+    attempt: Attempt,
+}
+
+impl Host {
+    /// Compiles and applies a domain, unless it is quarantined because of earlier crashes.
+    pub(super) async fn reconcile_domain(&self, domain: &DomainName, state: &mut DomainState) -> JobResult {
+        let _alone = self.quarantine.isolate_suspect(domain).await;
+        let root = self.views.root(&Scope::Domain(domain.clone()));
+        let mut pass = Pass {
+            host: self,
+            domain,
+            state,
+            attempt: self.quarantine.begin(domain, root).map_err(|held| held.to_string())?,
+            number: self.passes_started.fetch_add(1, Ordering::SeqCst) + 1,
+            compiler: Compiler {
+                views: &self.views,
+                metrics: &self.metrics,
+                domain,
+            },
+        };
+        let result = pass.run().await;
+        pass.attempt.finish(result.is_ok());
+        result
+    }
+}
+
+impl Pass<'_> {
+    async fn run(&mut self) -> JobResult {
+        if self.update_health_only().await.is_some() {
+            return Ok(None);
         }
-        let (mut wanted, mut done) = self.try_pass(domain, under_way).await?;
-        if matches!(done, Err(ApplyError::NeedsFullState)) {
-            self.compiler.reset(domain);
-            (wanted, done) = self.try_pass(domain, under_way).await?;
+        let mut result = self.compile_and_apply().await;
+        if matches!(result, Err(ApplyError::NeedsFullState)) {
+            result = self.compile_and_apply().await;
         }
-        self.applied.send_if_modified(|applied| {
-            match &done {
+        self.host.applied.send_if_modified(|applied| {
+            match &result {
                 Err(ApplyError::Datapath(full @ datapath::Error::Full { .. })) => {
-                    applied.excess.insert(domain.clone(), full.to_string())
+                    applied.excess.insert(self.domain.clone(), full.to_string())
                 }
-                _ => applied.excess.remove(domain),
+                _ => applied.excess.remove(self.domain),
             };
             // Watchers are notified of the pass's result anyway.
             false
         });
-        let ports = match done {
-            Ok(ports) => ports,
-            Err(stopped) => {
-                self.compiler.reset(domain);
-                return Err(stopped.to_string());
-            }
-        };
-        if ports.values().any(is_waiting) {
-            // There is no notification when a namespace appears, so poll.
-            self.queue
-                .schedule_at(Job::Domain(domain.clone()), Instant::now() + WAITING_PORT_RETRY);
-        }
-        let gone = matches!(wanted.update, Update::Remove);
-        self.applied.send_modify(|applied| {
-            let applied_domain = applied.domains.entry(domain.clone()).or_default();
-            (applied_domain.pass, applied_domain.root, applied_domain.ports) = (pass, wanted.root, ports);
-            match wanted.update {
-                Update::Remove => applied_domain.conditions.clear(),
-                Update::Replace(wanted) => applied_domain.conditions = wanted.conditions,
-                Update::Change(change) => change.update_conditions(&mut applied_domain.conditions),
-            }
+        let (mut desired, ports) = result.map_err(|error| error.to_string())?;
+        self.state.needs_check = ports.values().any(|port| matches!(port, PortState::Waiting(_)));
+        self.record(&mut desired, ports);
+        // If this fails, only a full compilation finds the outdated facts again.
+        self.withdraw_outdated(desired.outdated).await?;
+        self.state.basis = self.compiler.finish(desired.update).and(desired.basis);
+        // There is no notification when a namespace appears, so poll.
+        Ok(self.state.needs_check.then_some(WAITING_PORT_RETRY))
+    }
+
+    /// Completes the pass without compiling if only health check results have changed.
+    async fn update_health_only(&mut self) -> Option<()> {
+        self.state.basis.as_ref().filter(|_| !self.state.needs_check)?;
+        let root = self.compiler.skip_health_checks()?;
+        self.host.program_health(self.domain).await.ok()?;
+        self.host.applied.send_modify(|applied| {
+            let applied = applied.domains.entry(self.domain.clone()).or_default();
+            (applied.pass, applied.root) = (self.number, root);
         });
-        if gone {
-            self.forget_if_collected(domain);
-        }
-        let corrected = self.withdraw_outdated(domain, wanted.outdated).await;
-        // Only a full compilation would find the outdated facts again.
-        corrected.inspect_err(|_| self.compiler.reset(domain))
+        Some(())
     }
 
-    /// Compiles a domain and applies the result. A panic in the compiler is returned as an error.
-    async fn try_pass(
-        &mut self,
-        domain: &DomainName,
-        under_way: &mut Attempt,
-    ) -> Result<(Desired, ApplyResult), String> {
-        let here = self.membership.id();
-        let evpn = || self.datapath.evpn_routes(domain);
-        let found = under_way.catch_panic(|| self.compiler.compile(&self.views, domain, here, evpn, &self.metrics));
-        let mut wanted = found.map_err(|panicked| {
-            self.compiler.reset(domain);
-            panicked.to_string()
-        })?;
-        self.follow_inputs(wanted.inputs.clone());
+    async fn compile_and_apply(&mut self) -> Result<(Desired, Ports), ApplyError> {
+        let Self { host, domain, .. } = *self;
+        let basis = self.state.basis.take();
+        let mut desired = match self.attempt.catch_panic(|| self.compiler.compile_changes(basis?))? {
+            Some(desired) => desired,
+            None => {
+                let evpn = host.datapath.lock().await.evpn_routes(domain);
+                self.attempt.catch_panic(|| self.compiler.compile_all(evpn))?
+            }
+        };
+        let is_decodable = desired
+            .undecodable
+            .take()
+            .map(ApplyError::Undecodable)
+            .map_or(Ok(()), Err);
+        let mut ports = Ports::new();
         // With nothing installed, as after a reboot, the readable objects are applied once.
-        if let Some(object) = wanted.undecodable.clone()
-            && self.datapath.domains().contains(domain)
-        {
-            return Ok((wanted, Err(ApplyError::Undecodable(object))));
+        if is_decodable.is_ok() || !host.datapath.lock().await.domains().contains(domain) {
+            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.apply(&mut desired.update)).await;
+            ports = applied.map_err(|_| ApplyError::Timeout)??;
         }
-        self.add_health(&mut wanted.update);
-        let done = tokio::time::timeout(APPLY_TIMEOUT, self.apply(domain, &wanted.update)).await;
-        let done = match done {
-            Ok(Err(error)) => Err(error.into()),
-            Ok(Ok(ports)) => wanted
-                .undecodable
-                .clone()
-                .map(ApplyError::Undecodable)
-                .map_or(Ok(ports), Err),
-            Err(_) => Err(ApplyError::Timeout),
-        };
-        Ok((wanted, done))
+        is_decodable.map(|()| (desired, ports))
     }
 
-    /// Applies an update to the datapath and returns the state of the domain's ports.
-    async fn apply(
-        &mut self,
-        domain: &DomainName,
-        order: &Update,
-    ) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
-        let encryption = match order {
-            Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) => forwarding.encryption,
-            Update::Remove => Default::default(),
+    async fn apply(&mut self, update: &mut Update) -> Result<Ports, datapath::Error> {
+        let Self { host, domain, .. } = *self;
+        let is_encrypted = update.forwarding().is_some_and(|wanted| !wanted.encryption.is_none());
+        if is_encrypted != self.state.is_encrypted {
+            host.encryptor.lock().await.set_domain(host, domain, is_encrypted).await;
+            self.state.is_encrypted = is_encrypted;
+        }
+        let health_version = host.add_health(update);
+        let Some(wanted) = update.forwarding() else {
+            return self.uninstall().await;
         };
-        self.note_encryption(domain, encryption).await;
+        // A domain that was installed may still have connections, which an endpoint's next host fetches.
+        if wanted.networks.is_empty() && (self.state.is_idle || !host.datapath.lock().await.may_have(domain)) {
+            return self.uninstall().await;
+        }
+        self.state.is_idle = false;
+        host.paths.set(domain, &wanted.hosts, wanted.encryption);
         let begun = Instant::now();
-        let applied = match order {
-            Update::Remove => return self.uninstall(domain).await,
-            // A domain that was installed may still have connections, which an endpoint's next host fetches.
-            Update::Replace(forwarding) | Update::Change(Change { forwarding, .. })
-                if forwarding.networks.is_empty()
-                    && (self.idle.contains(domain) || !self.datapath.may_have(domain)) =>
-            {
-                return self.uninstall(domain).await;
-            }
-            Update::Replace(wanted) => {
-                self.idle.remove(domain);
-                self.paths.set(domain, &wanted.hosts, encryption);
-                self.datapath.apply(wanted).await?
-            }
-            Update::Change(change) => {
-                self.paths.set(domain, &change.forwarding.hosts, encryption);
-                self.datapath.apply_change(change).await?
-            }
+        let applied = match &*update {
+            Update::Change(change) => host.datapath.apply_change(change).await?,
+            _ => host.datapath.apply(wanted).await?,
         };
-        self.directory
-            .update(domain, order, |endpoint| match applied.ports.get(endpoint)? {
-                PortState::Programmed { ifindex, .. } => self.datapath.port_id(*ifindex),
-                PortState::Waiting(_) => None,
-            });
-        self.announcer.announce_changes(domain, order, &self.directory);
-        LocalIds::update(&self.directory, &self.datapath, domain, order);
-        self.metrics.record_apply(begun.elapsed(), applied.operations);
-        if applied.operations > 0 {
-            tracing::debug!(%domain, operations = applied.operations, "applied");
+        self.publish(update, &applied.ports).await;
+        host.metrics.record_apply(begun.elapsed(), applied.operations);
+        if host.health_version() != health_version {
+            host.program_health(domain).await?;
         }
         Ok(applied.ports)
     }
 
-    /// Prepares for a function in a domain in which this host has had neither a port nor a gateway.
-    pub(super) fn install_if_idle(&mut self, domain: &DomainName) -> Result<(), datapath::Error> {
-        if self.compiler.is_compiled(domain) && self.idle.remove(domain) {
-            self.compiler.reset(domain);
-            self.queue.mark(Job::Domain(domain.clone()), Instant::now());
-            self.datapath.reserve_domain(domain)?;
+    async fn uninstall(&mut self) -> Result<Ports, datapath::Error> {
+        if !self.state.is_idle {
+            self.host.paths.set(self.domain, &BTreeMap::new(), Default::default());
+            self.publish(&Update::Remove, &Ports::new()).await;
+            self.host.datapath.remove(self.domain).await?;
+            self.state.is_idle = true;
         }
-        Ok(())
+        Ok(Ports::new())
     }
 
-    async fn uninstall(&mut self, domain: &DomainName) -> Result<BTreeMap<EndpointName, PortState>, datapath::Error> {
-        if !self.idle.contains(domain) {
-            self.paths.set(domain, &BTreeMap::new(), Default::default());
-            self.directory.update(domain, &Update::Remove, |_| None);
-            LocalIds::update(&self.directory, &self.datapath, domain, &Update::Remove);
-            self.announcer
-                .announce_changes(domain, &Update::Remove, &self.directory);
-            self.datapath.remove(domain).await?;
-            self.idle.insert(domain.clone());
-        }
-        Ok(BTreeMap::new())
+    /// Tells the services and the local workloads of an update.
+    async fn publish(&mut self, update: &Update, ports: &Ports) {
+        let Self { host, domain, .. } = *self;
+        let datapath = host.datapath.lock().await;
+        let domain_ids = datapath.domain_ids(domain);
+        let port_ids = BTreeMap::from_iter(ports.iter().filter_map(|(endpoint, port)| match port {
+            PortState::Programmed { ifindex, .. } => Some((endpoint, datapath.port_id(*ifindex)?)),
+            PortState::Waiting(_) => None,
+        }));
+        drop(datapath);
+        host.directory
+            .update(domain, update, |endpoint| port_ids.get(endpoint).copied());
+        self.state
+            .announcer
+            .announce_changes(update, &host.directory, &host.sender);
+        LocalIds::update(&host.local_ids, domain, domain_ids, update);
     }
 
     /// A deleted domain stays in the applied state while it has records, so that callers can wait for its deletion.
-    fn forget_if_collected(&self, domain: &DomainName) {
-        if !self.views.has_records(domain) {
-            self.applied.send_modify(|applied| {
-                applied.domains.remove(domain);
-            });
-        }
+    fn record(&self, desired: &mut Desired, ports: Ports) {
+        let is_collected = matches!(desired.update, Update::Remove) && !self.host.views.has_records(self.domain);
+        self.host.applied.send_modify(|all| {
+            let applied = all.domains.entry(self.domain.clone()).or_default();
+            (applied.pass, applied.root, applied.ports) = (self.number, desired.root, ports);
+            match &mut desired.update {
+                Update::Remove if is_collected => drop(all.domains.remove(self.domain)),
+                Update::Remove => applied.conditions.clear(),
+                Update::Replace(wanted) => std::mem::swap(&mut applied.conditions, &mut wanted.conditions),
+                Update::Change(change) => change.update_conditions(&mut applied.conditions),
+            }
+        });
     }
 
     /// Withdraws this host's facts about endpoints that moved to another host, were deleted or were detached. Each fact
     /// is checked again first: the endpoint may have been recreated or reattached while the datapath removed its port.
-    async fn withdraw_outdated(&self, domain: &DomainName, outdated: Vec<OutdatedFact>) -> Result<(), String> {
-        let (scope, here) = (Scope::Domain(domain.clone()), self.membership.id());
-        let is_current = |word: &OutdatedFact| {
-            self.membership.read(|replica| {
+    async fn withdraw_outdated(&self, outdated: Vec<OutdatedFact>) -> Result<(), String> {
+        let (domain, membership) = (self.domain, &self.host.membership);
+        let (scope, here) = (Scope::Domain(domain.clone()), membership.id());
+        let is_current = |fact: &OutdatedFact| {
+            membership.read(|replica| {
                 let own = LocalFacts {
                     replica,
                     scope: &scope,
                     here,
                 };
-                own.is_still_outdated(word)
+                own.is_still_outdated(fact)
             })
         };
         let outdated = outdated.into_iter().filter(is_current);
-        let writes: Vec<_> = outdated.map(|word| (word.write, word.version)).collect();
+        let writes: Vec<_> = outdated.map(|fact| (fact.write, fact.version)).collect();
         if writes.is_empty() {
             return Ok(());
         }
         for (write, _) in &writes {
             tracing::info!(%domain, endpoint = %write.key.name, "attached elsewhere, deleted or detached: withdrawing the local attachment");
         }
-        let written = self.membership.replace_facts(scope, writes).await;
+        let written = membership.replace_facts(scope, writes).await;
         written.map(drop).map_err(|error| error.to_string())
     }
-}
-
-pub(super) fn is_waiting(port: &PortState) -> bool {
-    matches!(port, PortState::Waiting(_))
 }
 
 /// The reason why each waiting port is not programmed, by endpoint.

@@ -12,18 +12,18 @@ use membership::id::{NodeId, Scope};
 use membership::service::FactWrite;
 use overlay::fact::{Content as _, Vtep};
 use overlay::name::DomainName;
-use overlay::object::domain::Encryption;
 use overlay::view::keys::{ClusterKeys, TunnelKey, TunnelKeys};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Reconciler;
+use super::host::{Host, Request};
 use super::queue::Job;
 use crate::api::types::error::ApiError;
 use crate::config::{self, Config};
 use crate::display::node_names;
 use crate::encryption::key_file::KeyFile;
 use crate::encryption::rotation::{Retirement, awaited_hosts};
+use crate::locks::lock;
 
 /// Handshakes and drift have no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(crate) struct Encryptor {
     data: PathBuf,
     /// The domains of the cluster that use encryption.
     domains: BTreeSet<DomainName>,
-    pub(super) file: KeyFile,
+    file: KeyFile,
     /// What is on disk.
     saved: KeyFile,
     retirement: Retirement,
@@ -94,63 +94,61 @@ impl Encryptor {
         }
         Ok(())
     }
-}
 
-impl Reconciler {
     /// Records a domain's setting. Call it before the domain is applied: after a reboot, the datapath must first know
     /// the hosts that get no clear packets.
-    pub(super) async fn note_encryption(&mut self, domain: &DomainName, encryption: Encryption) {
-        if encryption.is_none() {
-            self.encryptor.domains.remove(domain);
-        } else if self.encryptor.domains.insert(domain.clone()) && !self.encryptor.is_active() {
-            self.reconcile_encryption().await;
+    pub(super) async fn set_domain(&mut self, local: &Host, domain: &DomainName, is_encrypted: bool) {
+        if !is_encrypted {
+            self.domains.remove(domain);
+            return;
+        }
+        self.domains.insert(domain.clone());
+        if !self.is_active() {
+            self.reconcile(local).await;
+            local.request(Request::Run(Job::Encryption));
         }
     }
 
-    pub(super) async fn reconcile_encryption(&mut self) {
-        let is_started = self.initial_sync.all_attempted();
-        let is_needed =
-            self.encryptor.is_active() || !self.encryptor.domains.is_empty() || self.datapath.has_encryption();
-        if is_needed || !is_started {
-            self.queue.schedule_at(Job::Encryption, Instant::now() + POLL_INTERVAL);
-        }
+    /// Returns the delay until it must run again.
+    pub(super) async fn reconcile(&mut self, local: &Host) -> Option<Duration> {
+        let is_started = local.applied.borrow().started;
+        let is_needed = self.is_active() || !self.domains.is_empty() || local.datapath.lock().await.has_encryption();
         if is_needed {
-            let applied = self
-                .apply_encryption()
-                .await
-                .unwrap_or_else(|problem| AppliedEncryption {
-                    problem: Some(problem),
-                    ..self.encryptor.applied.borrow().clone().unwrap_or_default()
-                });
-            self.report_encryption(applied);
-        } else if is_started && !self.encryptor.saved.keys.is_empty() {
-            self.encryptor.file = KeyFile::default();
-            let withdrawn = self.publish_keys(&self.views.keys(), TunnelKeys::default()).await;
-            if let Err(error) = withdrawn.and_then(|()| self.encryptor.save(self.membership.id())) {
+            let applied = self.apply(local).await.unwrap_or_else(|problem| AppliedEncryption {
+                problem: Some(problem),
+                ..self.applied.borrow().clone().unwrap_or_default()
+            });
+            self.report(applied);
+        } else if is_started && !self.saved.keys.is_empty() {
+            self.file = KeyFile::default();
+            let withdrawn = Self::publish_keys(local, &local.views.keys(), TunnelKeys::default()).await;
+            if let Err(error) = withdrawn.and_then(|()| self.save(local.membership.id())) {
                 tracing::warn!(error, "cannot delete unused tunnel keys");
             }
         }
+        lock(&local.reachability).confirmed.clone_from(&self.file.confirmed);
+        (is_needed || !is_started).then_some(POLL_INTERVAL)
     }
 
-    async fn apply_encryption(&mut self) -> Result<AppliedEncryption, String> {
+    async fn apply(&mut self, local: &Host) -> Result<AppliedEncryption, String> {
         let (here, keys, mut vteps) = (
-            self.membership.id(),
-            self.views.keys(),
-            self.views.cluster().hosts.clone(),
+            local.membership.id(),
+            local.views.keys(),
+            local.views.cluster().hosts.clone(),
         );
         let own = vteps.remove(&here).ok_or("this host has no tunnel address")?;
-        let is_used = !self.encryptor.domains.is_empty() || !self.initial_sync.all_attempted();
+        let is_used = !self.domains.is_empty() || !local.applied.borrow().started;
         let mut silent = BTreeSet::new();
-        if self.encryptor.endpoints_reset.elapsed() >= ENDPOINT_RESET_INTERVAL {
-            self.encryptor.endpoints_reset = Instant::now();
-            silent.clone_from(&self.unreachable.encrypted_down);
+        if self.endpoints_reset.elapsed() >= ENDPOINT_RESET_INTERVAL {
+            self.endpoints_reset = Instant::now();
+            silent.clone_from(&lock(&local.reachability).unreachable.encrypted_down);
         }
         let with_keys = |(host, vtep)| (host, (vtep, keys.0.get(&host).cloned().unwrap_or_default()));
         let hosts = BTreeMap::from_iter(vteps.into_iter().map(with_keys));
-        let recently_keyed = self.encryptor.recently_keyed(&hosts);
-        let (settings, file) = (&self.encryptor.settings, &mut self.encryptor.file);
+        let recently_keyed = self.recently_keyed(&hosts);
+        let (settings, file) = (&self.settings, &mut self.file);
         let epochs = Vec::from_iter(file.keys.keys().copied());
-        file.set_epochs(&self.encryptor.retirement.kept_epochs(&keys, &epochs, Instant::now()));
+        file.set_epochs(&self.retirement.kept_epochs(&keys, &epochs, Instant::now()));
         // While no domain is encrypted, a host without a key has only rebooted.
         file.confirmed
             .retain(|host| hosts.contains_key(host) && (is_used || keys.0.contains_key(host)));
@@ -167,27 +165,29 @@ impl Reconciler {
             recently_keyed,
             userspace: settings.userspace.clone(),
         };
-        let applied = self
+        let applied = local
             .datapath
+            .lock()
+            .await
             .apply_encryption(&wanted)
             .await
             .map_err(|error| error.to_string())?;
         let working = applied.tunnels.iter().filter(|(_, it)| it.handshake.is_some());
-        self.encryptor.file.confirmed.extend(working.map(|(host, _)| *host));
+        self.file.confirmed.extend(working.map(|(host, _)| *host));
         // Other hosts must not learn of a key that a crash would lose.
-        self.encryptor.save(here)?;
+        self.save(here)?;
         let newest = applied.keys.last().map(|key| key.epoch);
         let ready = TunnelKeys {
             keys: applied.keys.clone(),
             switched: applied.tunnels.values().all(|it| Some(it.epoch) == newest),
         };
-        self.publish_keys(&keys, ready).await.map(|()| applied)
+        Self::publish_keys(local, &keys, ready).await.map(|()| applied)
     }
 
     /// Publishes the keys that are ready, or withdraws the fact if there are none.
-    async fn publish_keys(&mut self, published: &ClusterKeys, ready: TunnelKeys) -> Result<(), String> {
+    async fn publish_keys(local: &Host, published: &ClusterKeys, ready: TunnelKeys) -> Result<(), String> {
         let ready = Some(ready).filter(|it| !it.keys.is_empty());
-        if published.0.get(&self.membership.id()) == ready.as_ref() {
+        if published.0.get(&local.membership.id()) == ready.as_ref() {
             return Ok(());
         }
         let write = FactWrite {
@@ -197,18 +197,14 @@ impl Reconciler {
                 .transpose()
                 .map_err(|error| error.to_string())?,
         };
-        let written = self.membership.write_facts(Scope::System, vec![write]).await;
+        let written = local.membership.write_facts(Scope::System, vec![write]).await;
         written
             .map(drop)
             .map_err(|error| format!("cannot publish the tunnel keys: {error}"))
     }
 
-    fn report_encryption(&mut self, applied: AppliedEncryption) {
-        let before = self
-            .encryptor
-            .applied
-            .send_replace(Some(applied.clone()))
-            .unwrap_or_default();
+    fn report(&mut self, applied: AppliedEncryption) {
+        let before = self.applied.send_replace(Some(applied.clone())).unwrap_or_default();
         match &applied.problem {
             Some(problem) if before.problem != applied.problem => tracing::warn!(problem, "encryption has failed"),
             None if before.keys != applied.keys => {
@@ -220,28 +216,28 @@ impl Reconciler {
     }
 
     /// Starts a key rotation, which the other hosts follow.
-    pub(super) async fn rotate_keys(&mut self) -> Result<(), ApiError> {
-        if !self.encryptor.is_active() {
+    pub(super) async fn rotate_keys(&mut self, local: &Host) -> Result<(), ApiError> {
+        if !self.is_active() {
             return Err(ApiError::refused(
                 "there are no keys to rotate: no domain uses encryption",
             ));
         }
-        let keys = self.views.keys();
-        let epoch = self.encryptor.file.keys.keys().copied().fold(keys.epoch(), u64::max);
+        let keys = local.views.keys();
+        let epoch = self.file.keys.keys().copied().fold(keys.epoch(), u64::max);
         if keys.behind(epoch).next().is_some() {
-            let applied = self.encryptor.applied.borrow();
+            let applied = self.applied.borrow();
             let awaited = awaited_hosts(&keys, epoch, applied.as_ref());
             return Err(ApiError::refused(format!(
                 "the previous rotation still waits for {}: see `fabricctl encryption status`",
-                node_names(&awaited, &self.views.node_names()).join(", ")
+                node_names(&awaited, &local.views.node_names()).join(", ")
             )));
         }
-        let problem = |it: &Encryptor| it.applied.borrow().as_ref()?.problem.clone();
-        if problem(&self.encryptor).is_none() {
-            self.encryptor.file.set_epochs(&[epoch, epoch.saturating_add(1)]);
-            self.reconcile_encryption().await;
+        let problem = |encryptor: &Self| encryptor.applied.borrow().as_ref()?.problem.clone();
+        if problem(self).is_none() {
+            self.file.set_epochs(&[epoch, epoch.saturating_add(1)]);
+            self.reconcile(local).await;
         }
-        problem(&self.encryptor).map_or(Ok(()), |it| {
+        problem(self).map_or(Ok(()), |it| {
             Err(ApiError::refused(format!("this host cannot rotate: {it}")))
         })
     }

@@ -1,10 +1,10 @@
 //! Builds this host's gateway status reports and stores its drain flag.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use datapath::BgpStatus;
+use datapath::{BgpStatus, UplinkStatus};
 use membership::id::{Label, Scope};
 use membership::service::{FactWrite, Membership};
 use overlay::fact::Content as _;
@@ -12,7 +12,7 @@ use overlay::forwarding::Location;
 use overlay::forwarding::edge::{Gateway, NodeState};
 use overlay::view::edge::Drained;
 
-use super::directory::Directory;
+use super::Handle;
 use crate::api::reports::BgpReport;
 use crate::api::reports::Report;
 use crate::api::types::edge::{EndpointPorts, GatewayNode};
@@ -22,23 +22,34 @@ use crate::api::types::error::ApiError;
 const HANDOVER: Duration = Duration::from_millis(600);
 const LISTED_ROUTES_MAX: usize = 32;
 
-pub(crate) fn reports(directory: &Directory) -> Vec<Report> {
-    let content = directory.read();
+/// The live state of this host's gateways, which the gateway task writes. Lock it after the directory.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayState {
+    /// The state of gateway nodes, by uplink.
+    pub(crate) uplinks: BTreeMap<u64, UplinkStatus>,
+    /// The state of the gateway nodes that use BGP.
+    pub(crate) bgp: BgpStatus,
+    /// SNAT ports by endpoint number.
+    pub(crate) ports: BTreeMap<u32, EndpointPorts>,
+}
+
+pub(crate) fn reports(reconcile: &Handle) -> Vec<Report> {
+    let (content, state) = (reconcile.directory.read(), reconcile.gateways.read());
     let gateways = content
         .domains
         .iter()
         .flat_map(|(domain, it)| it.edge.gateways.iter().map(move |it| (domain, it)));
     let reports = gateways.map(|(domain, (name, gateway))| {
-        let status = content.uplinks.get(&gateway.failover_group());
+        let status = state.uplinks.get(&gateway.failover_group());
         let local = content
             .workloads
             .values()
             .filter(|it| it.domain == *domain && gateway.networks.contains(&it.port.network));
         let ports = local
-            .filter_map(|it| content.ports.get(&it.id.endpoint).cloned())
+            .filter_map(|it| state.ports.get(&it.id.endpoint).cloned())
             .collect();
         if gateway.spec.bgp.is_some() {
-            return bgp_report(domain, name, gateway, &content.bgp, ports);
+            return bgp_report(domain, name, gateway, &state.bgp, ports);
         }
         let nodes = gateway.spec.nodes.iter().zip(status.iter().flat_map(|it| &it.nodes));
         let nodes: Vec<_> = nodes
@@ -122,8 +133,8 @@ fn bgp_report(domain: &Label, name: &Label, gateway: &Gateway, bgp: &BgpStatus, 
 }
 
 /// Lists the shortest learned routes, or the longest that contain `destination`.
-pub(crate) fn routing_report(directory: &Directory, destination: Option<IpAddr>) -> BgpReport {
-    let bgp = &directory.read().bgp;
+pub(crate) fn routing_report(reconcile: &Handle, destination: Option<IpAddr>) -> BgpReport {
+    let bgp = &reconcile.gateways.read().bgp;
     let routes = bgp.learned.routes.iter();
     let mut listed = Vec::from_iter(routes.filter(|(prefix, _)| destination.is_none_or(|it| prefix.contains(&it))));
     listed.sort_by_key(|(prefix, _)| prefix.prefix_len());

@@ -3,39 +3,32 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use datapath::{AppliedEncryption, Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
-use datapath::{PathState, PathVerdict};
+use datapath::{Exporter, PathState, PathVerdict, Reader};
 use membership::id::Label;
 use membership::id::NodeId;
 use membership::service::{Liveness, Membership};
 use overlay::fact::Binding;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::applied::AppliedState;
 use super::directory::Directory;
+use super::gateways::GatewayState;
 use super::health::Unreachable;
+use super::host::{Host, Request};
+use super::local_ids::LocalIdsByDomain;
 use super::paths::Paths;
+use super::queue::Job;
 use crate::api::types::error::ApiError;
+use crate::blocking::blocking;
+use crate::locks::{Shared, lock};
 
-/// Timeout of a query. The reconciler may be in the middle of applying a domain.
-pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LIVENESS_POLL: Duration = Duration::from_millis(500);
-
-/// A message to the reconciler.
-pub(super) enum Query {
-    Run(Box<dyn FnOnce(&mut Datapath) + Send>),
-    Status(oneshot::Sender<datapath::Status>),
-    Check(Label, Label, Binding, oneshot::Sender<Result<Option<String>, String>>),
-    Functions(oneshot::Sender<Result<Vec<LoadedFunction>, FunctionError>>),
-    LoadFunction(FunctionFile, oneshot::Sender<Result<LoadedFunction, FunctionError>>),
-    RemoveFunction(Label, Label, oneshot::Sender<Result<(), FunctionError>>),
-    Unreachable(Unreachable),
-    RotateKeys(oneshot::Sender<Result<(), ApiError>>),
-}
 
 /// A function to be loaded.
 #[derive(Debug)]
@@ -50,17 +43,18 @@ pub(crate) struct FunctionFile {
 /// A cloneable handle to the reconciler task.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle {
-    pub(super) queries: mpsc::Sender<Query>,
-    pub(super) applied: watch::Receiver<AppliedState>,
+    pub(super) host: Arc<Host>,
+    pub(super) reader: Reader,
     pub(super) encryption: watch::Receiver<Option<AppliedEncryption>>,
-    pub(super) passes_started: Arc<AtomicU64>,
     pub(crate) directory: Directory,
+    pub(crate) local_ids: LocalIdsByDomain,
+    pub(crate) gateways: Shared<GatewayState>,
 }
 
 /// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum QueryError {
-    /// The reconciler's queue is full, or it did not reply in time.
+    /// The query timed out.
     #[error("the datapath is busy")]
     Busy,
     /// The datapath returned an error.
@@ -71,7 +65,7 @@ pub(crate) enum QueryError {
 impl Handle {
     /// Subscribes to the applied state.
     pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
-        self.applied.clone()
+        self.host.applied.subscribe()
     }
 
     /// The state of the encrypted tunnels; `None` if this host does not use encryption.
@@ -80,36 +74,43 @@ impl Handle {
     }
 
     pub(crate) async fn rotate_keys(&self) -> Result<(), ApiError> {
-        self.query(Query::RotateKeys).await?
+        in_time(self.host.encryptor.lock()).await?.rotate_keys(&self.host).await
     }
 
     /// The number of reconcile passes started so far.
     pub(crate) fn passes_started(&self) -> u64 {
-        self.passes_started.load(Ordering::SeqCst)
+        self.host.passes_started.load(Ordering::SeqCst)
     }
 
-    /// Runs a closure in the reconciler task, between two of its jobs.
-    pub(crate) async fn with_datapath<T: Send + 'static>(
+    /// Runs brief work in a turn at the datapath.
+    pub(crate) async fn with_datapath<T>(
         &self,
-        run: impl FnOnce(&mut Datapath) -> Result<T, datapath::Error> + Send + 'static,
+        work: impl FnOnce(&mut Datapath) -> Result<T, datapath::Error>,
     ) -> Result<T, QueryError> {
-        let answer = self.query(|to| Query::Run(Box::new(|datapath| drop(to.send(run(datapath))))));
-        answer.await?.map_err(|error| QueryError::Datapath(error.to_string()))
+        let mut datapath = in_time(self.host.datapath.lock()).await?;
+        Ok(blocking(|| work(&mut datapath))?)
     }
 
-    /// The drop counters.
-    pub(crate) async fn drops(&self) -> Result<Vec<datapath::DropCount>, QueryError> {
-        self.with_datapath(|datapath| datapath.drops()).await
+    /// Reads the status or counters, without a turn.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Reader) -> Result<T, datapath::Error>) -> Result<T, QueryError> {
+        Ok(blocking(|| read(&self.reader))?)
     }
 
-    /// The counters of audit rules.
-    pub(crate) async fn audits(&self) -> Result<Vec<datapath::AuditCount>, QueryError> {
-        self.with_datapath(|datapath| datapath.audits()).await
+    /// Exports connection state. Only opening the maps takes a turn.
+    pub(crate) async fn export<T>(
+        &self,
+        domain: Option<&Label>,
+        export: impl FnOnce(&Exporter) -> Result<T, datapath::Error>,
+    ) -> Result<T, QueryError> {
+        let exporter = in_time(self.host.datapath.lock()).await?.exporter(domain);
+        Ok(blocking(|| export(&exporter))?)
     }
 
-    /// The status of the datapath. A reply also shows that the reconciler is alive.
-    pub(crate) async fn status(&self) -> Result<datapath::Status, QueryError> {
-        self.query(Query::Status).await
+    /// Whether the scheduler, its jobs and the datapath all make progress.
+    pub(crate) async fn is_alive(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        self.host.request(Request::Ping(reply));
+        in_time(answer).await == Ok(Ok(())) && in_time(self.host.datapath.lock()).await.is_ok()
     }
 
     /// Checks whether an endpoint could be attached with this binding, and returns the reason if not.
@@ -119,22 +120,38 @@ impl Handle {
         endpoint: &Label,
         binding: &Binding,
     ) -> Result<Option<String>, QueryError> {
-        let (domain, endpoint, binding) = (domain.clone(), endpoint.clone(), binding.clone());
-        self.query(|answer| Query::Check(domain, endpoint, binding, answer))
+        let check = in_time(self.host.datapath.lock())
             .await?
-            .map_err(QueryError::Datapath)
+            .check(domain, endpoint, binding);
+        Ok(in_time(check).await??)
     }
 
     /// The functions loaded on this host.
     pub(crate) async fn functions(&self) -> Result<Result<Vec<LoadedFunction>, FunctionError>, QueryError> {
-        self.query(Query::Functions).await
+        self.with_datapath(|datapath| Ok(datapath.functions())).await
     }
 
     pub(crate) async fn load_function(
         &self,
         file: FunctionFile,
     ) -> Result<Result<LoadedFunction, FunctionError>, QueryError> {
-        self.query(|answer| Query::LoadFunction(file, answer)).await
+        let FunctionFile {
+            domain,
+            name,
+            hook,
+            fail,
+            path,
+        } = &file;
+        // A host installs nothing for a domain in which it has had neither a port nor a gateway.
+        let is_idle = self.host.views.is_compiled(domain) && self.directory.edge(domain).is_none();
+        let load = |datapath: &mut Datapath| {
+            if is_idle {
+                datapath.reserve_domain(domain)?;
+                self.host.request(Request::Recompile(domain.clone()));
+            }
+            Ok(datapath.load_function(domain, name, *hook, path, *fail))
+        };
+        self.with_datapath(load).await
     }
 
     pub(crate) async fn remove_function(
@@ -142,16 +159,8 @@ impl Handle {
         domain: Label,
         name: Label,
     ) -> Result<Result<(), FunctionError>, QueryError> {
-        self.query(|answer| Query::RemoveFunction(domain, name, answer)).await
-    }
-
-    async fn query<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Query) -> Result<T, QueryError> {
-        let (sender, answer) = oneshot::channel();
-        self.queries.try_send(question(sender)).map_err(|_| QueryError::Busy)?;
-        match tokio::time::timeout(QUERY_TIMEOUT, answer).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) | Err(_) => Err(QueryError::Busy),
-        }
+        self.with_datapath(|datapath| Ok(datapath.remove_function(&domain, &name)))
+            .await
     }
 
     /// Notifies the reconciler whenever the set of unreachable hosts changes.
@@ -170,13 +179,30 @@ impl Handle {
                 let dead = membership
                     .members()
                     .into_iter()
-                    .filter(|it| it.liveness == Liveness::Dead);
-                now.lost = dead.map(|it| it.id).filter(|it| down.contains(it)).collect();
+                    .filter(|member| member.liveness == Liveness::Dead);
+                now.lost = dead
+                    .map(|member| member.id)
+                    .filter(|host| down.contains(host))
+                    .collect();
             }
-            if now != last_sent && self.queries.send(Query::Unreachable(now.clone())).await.is_ok() {
+            if now != last_sent {
+                lock(&self.host.reachability).unreachable = now.clone();
+                self.host.request(Request::Run(Job::Health));
                 last_sent = now;
             }
         }
+    }
+}
+
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, QueryError> {
+    tokio::time::timeout(QUERY_TIMEOUT, work)
+        .await
+        .map_err(|_| QueryError::Busy)
+}
+
+impl From<datapath::Error> for QueryError {
+    fn from(error: datapath::Error) -> Self {
+        Self::Datapath(error.to_string())
     }
 }
 

@@ -1,7 +1,9 @@
 //! Programs changes of backend health without compiling their domain.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use datapath::Datapath;
 use membership::id::NodeId;
 use overlay::forwarding::Change;
 use overlay::forwarding::backends::Health;
@@ -9,9 +11,9 @@ use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 use overlay::object::domain::Encryption;
 
-use super::Reconciler;
-use super::domain::is_waiting;
-use super::incremental::Update;
+use super::compile::Update;
+use super::host::Host;
+use crate::locks::lock;
 
 /// The hosts that this one cannot reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,76 +26,75 @@ pub(crate) struct Unreachable {
     pub(super) lost: BTreeSet<NodeId>,
 }
 
-impl Reconciler {
-    /// Adds the current backend health to compiled forwarding state.
-    pub(super) fn add_health(&self, order: &mut Update) {
-        if let Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) = order {
+/// What decides whether a backend's host counts as down.
+#[derive(Debug, Default)]
+pub(super) struct Reachability {
+    pub(super) unreachable: Unreachable,
+    /// The hosts with which encryption has worked.
+    pub(super) confirmed: BTreeSet<NodeId>,
+    /// It changes with each update of all domains' health, which may race with their passes.
+    version: u64,
+}
+
+impl Host {
+    /// Adds the current backend health to compiled forwarding state. It is outdated once [`Self::health_version`] differs
+    /// from the result.
+    pub(super) fn add_health(&self, update: &mut Update) -> u64 {
+        let version = self.health_version();
+        if let Update::Replace(forwarding) | Update::Change(Change { forwarding, .. }) = update {
             forwarding.edge.health = self.health(&forwarding.domain, &forwarding.edge, forwarding.encryption);
         }
+        version
     }
 
-    /// Completes a pass without compiling if only health check results changed. Returns `None` if a full pass is
-    /// needed.
-    pub(super) fn health_pass(&mut self, domain: &DomainName, pass: u64) -> Option<()> {
-        self.applied
-            .borrow()
-            .domains
-            .get(domain)
-            .filter(|it| !it.ports.values().any(is_waiting))?;
-        let root = self
-            .membership
-            .read(|replica| self.compiler.skip_checks(replica, domain))?;
-        self.program_health(domain).ok()?;
-        self.applied.send_modify(|applied| {
-            applied
-                .domains
-                .entry(domain.clone())
-                .and_modify(|it| (it.pass, it.root) = (pass, root));
-        });
-        Some(())
+    pub(super) fn health_version(&self) -> u64 {
+        lock(&self.reachability).version
     }
 
-    pub(super) fn set_unreachable(&mut self, hosts: Unreachable) {
-        self.unreachable = hosts;
-        let domains: Vec<_> = self.directory.read().domains.keys().cloned().collect();
-        if domains
-            .iter()
-            .try_for_each(|domain| self.program_health(domain))
-            .is_err()
-        {
-            self.mark_installed();
+    pub(super) async fn program_all_health(&self) -> Result<(), datapath::Error> {
+        lock(&self.reachability).version += 1;
+        let domains = Vec::from_iter(self.directory.read().domains.keys().cloned());
+        let mut result = Ok(());
+        for domain in domains.iter().filter(|domain| self.balanced_edge(domain).is_some()) {
+            let mut datapath = self.datapath.lock().await;
+            lock(&self.reachability).version += 1;
+            result = result.and(self.write_health(&mut datapath, domain));
         }
+        result
     }
 
-    fn program_health(&mut self, domain: &DomainName) -> Result<(), datapath::Error> {
-        let Some(edge) = self.directory.edge(domain).filter(|edge| !edge.balancers.is_empty()) else {
-            return Ok(());
-        };
-        let health = self.health(domain, &edge, self.directory.encryption(domain));
-        self.datapath.set_health(domain, health.clone())?;
-        let edge = Edge {
-            health,
-            ..(*edge).clone()
+    pub(super) async fn program_health(&self, domain: &DomainName) -> Result<(), datapath::Error> {
+        self.write_health(&mut *self.datapath.lock().await, domain)
+    }
+
+    fn write_health(&self, datapath: &mut Datapath, domain: &DomainName) -> Result<(), datapath::Error> {
+        let health = self
+            .balanced_edge(domain)
+            .map(|edge| self.health(domain, &edge, self.directory.encryption(domain)));
+        if let Some(health) = health {
+            datapath.set_health(domain, health.clone())?;
+            self.directory.set_health(domain, health);
         }
-        .into();
-        self.directory
-            .write()
-            .domains
-            .entry(domain.clone())
-            .and_modify(|it| it.edge = edge);
         Ok(())
     }
 
+    fn balanced_edge(&self, domain: &DomainName) -> Option<Arc<Edge>> {
+        self.directory.edge(domain).filter(|edge| !edge.balancers.is_empty())
+    }
+
     fn health(&self, domain: &DomainName, edge: &Edge, encryption: Encryption) -> Health {
-        let is_encrypted = |host: &&NodeId| encryption.applies(self.encryptor.file.confirmed.contains(host));
-        let clear = self.unreachable.down.iter().filter(|host| !is_encrypted(host));
+        let Reachability {
+            unreachable, confirmed, ..
+        } = &*lock(&self.reachability);
+        let is_encrypted = |host: &&NodeId| encryption.applies(confirmed.contains(host));
+        let clear = unreachable.down.iter().filter(|host| !is_encrypted(host));
         let down = BTreeSet::from_iter(
             clear
-                .chain(self.unreachable.encrypted_down.iter().filter(is_encrypted))
+                .chain(unreachable.encrypted_down.iter().filter(is_encrypted))
                 .copied(),
         );
         Health {
-            lost: &self.unreachable.lost & &down,
+            lost: &unreachable.lost & &down,
             ..self
                 .membership
                 .read(|replica| Health::read(replica, domain, edge, down))

@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use datapath::{Datapath, Observed};
+use datapath::Observed;
 use overlay::forwarding::{Action, Change, Direction};
 use overlay::model::trace::Decision;
 use overlay::name::{DomainName, PolicyName};
 
-use super::directory::Directory;
-use super::incremental::Update;
+use super::compile::Update;
 use crate::api::types::observe::DecidingStep;
+use crate::locks::Shared;
 
 /// A drop sample may refer to a rule set that has been replaced.
 const SETS_KEPT: usize = 32;
 /// Fewer sets are kept if they have more rules than this together.
 const RULES_KEPT: usize = 65_536;
 const DIRECTIONS: [Direction; 2] = [Direction::Egress, Direction::Ingress];
+
+pub(crate) type LocalIdsByDomain = Shared<BTreeMap<DomainName, LocalIds>>;
 
 #[derive(Debug)]
 struct NamedRule {
@@ -34,11 +36,9 @@ pub(crate) struct LocalIds {
 
 impl LocalIds {
     /// Records the domain's local ID and rule sets after an update was applied.
-    pub(super) fn update(directory: &Directory, datapath: &Datapath, domain: &DomainName, order: &Update) {
-        let all = &mut directory.write().ids;
-        let (Some((id, sets)), Update::Replace(forwarding) | Update::Change(Change { forwarding, .. })) =
-            (datapath.domain_ids(domain), order)
-        else {
+    pub(super) fn update(all: &LocalIdsByDomain, domain: &DomainName, ids: Option<(u32, [u32; 2])>, update: &Update) {
+        let mut all = all.write();
+        let Some(((id, sets), forwarding)) = ids.zip(update.forwarding()) else {
             return drop(all.remove(domain));
         };
         all.retain(|name, it| (it.domain == id) == (name == domain));
@@ -60,7 +60,7 @@ impl LocalIds {
         own.steps = steps.collect();
         for ((known, set), direction) in own.sets.iter_mut().zip(sets).zip(DIRECTIONS) {
             if matches!(
-                order,
+                update,
                 Update::Change(Change {
                     previous_rules: None,
                     ..

@@ -25,6 +25,8 @@ pub(crate) enum Job {
     Cutover,
     /// Updates this host's keys and encrypted tunnels.
     Encryption,
+    /// Updates the backends of all domains after hosts have become reachable or unreachable.
+    Health,
     /// Compiles and applies one domain.
     Domain(DomainName),
 }
@@ -41,7 +43,11 @@ pub(crate) struct WorkQueue {
 impl WorkQueue {
     /// Schedules a job because one of its inputs changed.
     pub(crate) fn mark(&mut self, job: Job, now: Instant) {
-        let soon = now + DEBOUNCE;
+        self.schedule_by(job, now + DEBOUNCE);
+    }
+
+    /// Schedules a job for `soon` at the latest.
+    pub(crate) fn schedule_by(&mut self, job: Job, soon: Instant) {
         if let Some(later) = self.due.get(&job).copied().filter(|due| *due > soon) {
             self.order.remove(&(later, job.clone()));
             self.due.remove(&job);

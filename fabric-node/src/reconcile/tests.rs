@@ -2,10 +2,12 @@
 
 use std::process::Command;
 
+use membership::id::Scope;
 use membership::record::Body;
-use membership::service::{self, FactWrite, IntentWrite};
+use membership::service::{self, FactWrite, IntentWrite, Membership};
 use nix::sched::{CloneFlags, unshare};
 use overlay::fact::{Attachment, Binding, Content as _};
+use overlay::name::DomainName;
 
 use super::*;
 
@@ -40,7 +42,8 @@ fn sh(script: &str) -> bool {
 }
 
 async fn replace_each_object() {
-    let (mut reconciler, red) = (reconciler().await, "red".parse::<DomainName>().unwrap());
+    let mut state = domain::DomainState::default();
+    let (reconciler, red) = (reconciler().await, "red".parse::<DomainName>().unwrap());
     let (membership, scope) = (reconciler.membership.clone(), Scope::Domain(red.clone()));
     let write = async |key, body| {
         let writes = vec![IntentWrite { key, body }];
@@ -67,8 +70,8 @@ async fn replace_each_object() {
     };
     membership.write_facts(scope.clone(), vec![attached]).await.unwrap();
     let port_is_up = || sh("ip link show up | grep -q port0@");
-    reconciler.publish_vtep().await.unwrap();
-    reconciler.reconcile_domain(&red).await.unwrap();
+    reconciler.run_job(&queue::Job::Vtep, &mut state).await.unwrap();
+    reconciler.reconcile_domain(&red, &mut state).await.unwrap();
     for object in &objects {
         write(
             object.key(),
@@ -79,7 +82,7 @@ async fn replace_each_object() {
         )
         .await;
         for _ in 0..3 {
-            let error = reconciler.reconcile_domain(&red).await.unwrap_err();
+            let error = reconciler.reconcile_domain(&red, &mut state).await.unwrap_err();
             assert!(
                 error.starts_with(&format!("cannot decode {}", object.kind())),
                 "{error}"
@@ -87,15 +90,15 @@ async fn replace_each_object() {
             assert!(port_is_up(), "{error}");
         }
         write(object.key(), Some(object.spec.encode())).await;
-        reconciler.reconcile_domain(&red).await.unwrap();
+        reconciler.reconcile_domain(&red, &mut state).await.unwrap();
     }
     write(objects[0].key(), None).await;
-    reconciler.reconcile_domain(&red).await.unwrap();
+    reconciler.reconcile_domain(&red, &mut state).await.unwrap();
     assert!(!port_is_up(), "a real deletion removes the port");
     membership.shutdown().await;
 }
 
-async fn reconciler() -> Reconciler {
+async fn reconciler() -> Arc<Host> {
     let (listen, ipv4) = ("192.0.2.1:7790".parse().unwrap(), "192.0.2.1".parse().ok());
     let config = service::Config {
         data: "/run/data".into(),
@@ -129,9 +132,8 @@ async fn reconciler() -> Reconciler {
         ipv6: None,
     };
     let parts = Parts {
-        views: ViewReader::new(membership.clone()),
-        membership,
-        announcer: Announcer::new(datapath.services().unwrap().1.into()),
+        views: ViewReader::new(membership),
+        sender: datapath.services().unwrap().1.into(),
         datapath,
         paths: ProbeTargets::default(),
         encryptor,
@@ -140,5 +142,5 @@ async fn reconciler() -> Reconciler {
         metrics: WorkMetrics::default(),
         quarantine,
     };
-    Reconciler::new(parts).0
+    new(parts).0.host
 }

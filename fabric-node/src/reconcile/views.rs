@@ -1,26 +1,32 @@
-//! Reads views and the catalogue from the replica.
+//! Reads views from the replica.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Deref;
+use std::sync::{Arc, Mutex};
 
 use membership::claim::Claim;
 use membership::id::{ClusterId, Label, NodeId, Scope};
 use membership::node::Anchors;
+use membership::record::keyring::Keyring;
+use membership::record::signed::Signed;
 use membership::record::{Body, Digest, Dot, Intent, Key};
 use membership::replica::Replica;
 use membership::service::{Mark, Membership};
-use overlay::catalogue::Catalogue;
 use overlay::cluster::Cluster;
-use overlay::follow::Holdings;
 use overlay::name::DomainName;
-use overlay::object::{Kind, Spec};
+use overlay::object::Kind;
 use overlay::view::View;
 use overlay::view::keys::ClusterKeys;
 
-use super::caches::{CatalogueCache, ClaimRules, ClusterCache};
-use super::incremental::{CompileScope, CompiledDomain, Inputs, Snapshot};
-use super::withdraw::{LocalFacts, OutdatedFact};
+use super::caches::{ClaimRules, ClusterCache};
+use super::catalogues::Catalogues;
+use super::compiled::CompiledDomains;
+use super::inputs::Inputs;
+use super::records::RecordList;
 use crate::api::backend::Author;
+use crate::blocking::blocking;
+use crate::locks::lock;
 
 /// Capacity of each of the two claim verification caches.
 const CLAIM_CACHE_MAX: usize = 65_536;
@@ -56,7 +62,8 @@ pub(crate) struct ViewReader {
     pub(crate) membership: Membership,
     claim_cache: Arc<Mutex<ClaimCache>>,
     cluster_cache: Arc<Mutex<ClusterCache>>,
-    catalogue_cache: Arc<Mutex<CatalogueCache>>,
+    pub(super) catalogues: Arc<Mutex<Catalogues>>,
+    pub(super) compiled: Arc<CompiledDomains>,
 }
 
 impl ViewReader {
@@ -65,12 +72,12 @@ impl ViewReader {
             membership,
             claim_cache: Arc::default(),
             cluster_cache: Arc::default(),
-            catalogue_cache: Arc::default(),
+            catalogues: Arc::default(),
+            compiled: Arc::default(),
         }
     }
 
-    /// Builds the current view of a domain. It decodes a copy of the records, so that a large domain does not keep the
-    /// replica locked.
+    /// Builds the current view of a whole domain. [`Self::endpoints`] is far cheaper.
     pub(crate) fn read(&self, domain: &DomainName) -> DomainSnapshot {
         self.read_matching(domain, |_| true)
     }
@@ -87,89 +94,35 @@ impl ViewReader {
         self.read_matching(domain, |key| !omitted.contains(&&*key.kind)).view
     }
 
-    /// Like [`Self::read`], but only from the records with these keys.
-    pub(crate) fn read_matching(&self, domain: &DomainName, is_wanted: impl Fn(&Key) -> bool) -> DomainSnapshot {
-        let (names, cluster, scope) = (
-            self.node_names(),
-            self.membership.cluster(),
-            Scope::Domain(domain.clone()),
-        );
-        let (shared, objects, facts, root) = self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            (
-                self.read_inputs(replica, names, &cluster.anchors, &verify).cluster,
-                Vec::from_iter(
-                    replica
-                        .intents(&scope)
-                        .filter(|it| is_wanted(it.0))
-                        .map(|it| it.1.clone()),
-                ),
-                Vec::from_iter(replica.facts(&scope).filter(|it| is_wanted(&it.key)).cloned()),
-                replica.root(&scope),
-            )
-        });
-        let verify = |claim: &Claim| {
-            self.membership
-                .read(|replica| self.verify_claim(claim, &cluster.anchors, cluster.id, replica))
-        };
-        let view = View::of(domain, objects.iter().flat_map(|it| it.all()), &facts, &shared, &verify);
-        DomainSnapshot { view, root }
+    fn read_matching(&self, domain: &DomainName, is_wanted: impl Fn(&Key) -> bool) -> DomainSnapshot {
+        let scope = Scope::Domain(domain.clone());
+        blocking(|| {
+            let (inputs, (records, root)) =
+                self.with_inputs(|replica| (RecordList::all(replica, &scope, is_wanted), replica.root(&scope)));
+            let (objects, facts) = (
+                records.objects.iter().map(Signed::value),
+                records.facts.iter().map(Signed::value),
+            );
+            let view = View::of(domain, objects, facts, &inputs.cluster, &self.verifier());
+            DomainSnapshot { view, root }
+        })
     }
 
     /// The view that a domain would have after these writes; nothing if it does not exist yet.
     pub(crate) fn preview(&self, domain: &DomainName, writes: &BTreeMap<Key, Option<Body>>) -> Option<View> {
-        let (shared, cluster, scope) = (self.cluster(), self.membership.cluster(), Scope::Domain(domain.clone()));
-        self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            let stored = || replica.intents(&scope).flat_map(|(_, it)| it.all());
-            let newest = stored().max_by_key(|it| it.stamp)?;
-            let written = writes.iter().map(|(key, body)| Intent {
-                key: key.clone(),
-                body: body.clone(),
-                stamp: newest.stamp.next(),
-                ..newest.clone()
-            });
-            let written = Vec::from_iter(written);
-            let kept = stored().filter(|it| !writes.contains_key(&it.key));
-            View::of(domain, kept.chain(&written), replica.facts(&scope), &shared, &verify)
-        })
-    }
-
-    /// Reads the compiler's input for a domain: only the changes since `followed` if possible, otherwise all of it.
-    pub(crate) fn snapshot(&self, domain: &DomainName, followed: Option<&CompiledDomain>) -> Snapshot {
-        let (names, cluster, scope) = (
-            self.node_names(),
-            self.membership.cluster(),
-            Scope::Domain(domain.clone()),
-        );
-        self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            let ground = self.read_inputs(replica, names, &cluster.anchors, &verify);
-            let records = (replica, &scope);
-            let followed = followed.filter(|entry| entry.inputs == ground);
-            let touched = followed.and_then(|entry| replica.changed_since(&scope, entry.revision));
-            let part = followed.zip(touched.as_ref()).and_then(|(entry, touched)| {
-                entry
-                    .compiler
-                    .affected_part(touched, &records, &ground.cluster, &verify)
-            });
-            let whole = || {
-                let view = View::from_replica(replica, domain, &ground.cluster, &verify)?;
-                Some(CompileScope::Full(Box::new((view, Holdings::of(&records)))))
-            };
-            let what = match part {
-                Some(part) => CompileScope::Partial(Box::new(part)),
-                None => whole().unwrap_or(CompileScope::Absent),
-            };
-            Snapshot {
-                root: replica.root(&scope),
-                revision: replica.changelog_position(&scope),
-                outdated: self.outdated(replica, &scope, &what),
-                undecodable: undecodable(replica, domain, &what),
-                inputs: ground,
-                to_compile: what,
-            }
-        })
+        let (inputs, records) =
+            self.with_inputs(|replica| RecordList::all(replica, &Scope::Domain(domain.clone()), |_| true));
+        let stored = records.objects.iter().map(Signed::value);
+        let newest = stored.clone().max_by_key(|version| version.stamp)?;
+        let written = Vec::from_iter(writes.iter().map(|(key, body)| Intent {
+            key: key.clone(),
+            body: body.clone(),
+            stamp: newest.stamp.next(),
+            ..newest.clone()
+        }));
+        let kept = stored.filter(|version| !writes.contains_key(&version.key));
+        let facts = records.facts.iter().map(Signed::value);
+        View::of(domain, kept.chain(&written), facts, &inputs.cluster, &self.verifier())
     }
 
     /// The current cluster-wide state that all views share.
@@ -185,10 +138,17 @@ impl ViewReader {
     }
 
     pub(super) fn inputs(&self) -> Inputs {
+        self.with_inputs(|_| ()).0
+    }
+
+    /// Reads from the replica, and returns the cluster-wide inputs of the same moment.
+    pub(super) fn with_inputs<T>(&self, read: impl FnOnce(&Replica) -> T) -> (Inputs, T) {
         let (names, cluster) = (self.node_names(), self.membership.cluster());
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            self.read_inputs(replica, names, &cluster.anchors, &verify)
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, &replica.keyring());
+            let claim_rules = ClaimRules::new(&cluster.anchors, replica);
+            let cluster = lock(&self.cluster_cache).refresh(replica, names, claim_rules, &verify);
+            (Inputs { cluster, claim_rules }, read(replica))
         })
     }
 
@@ -196,24 +156,9 @@ impl ViewReader {
     pub(crate) fn vteps(&self) -> Cluster {
         let cluster = self.membership.cluster();
         self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
+            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, &replica.keyring());
             Cluster::of(BTreeMap::new(), replica.facts(&Scope::System), [], &verify)
         })
-    }
-
-    fn read_inputs(
-        &self,
-        replica: &Replica,
-        names: BTreeMap<NodeId, Label>,
-        anchors: &Anchors,
-        verify: &dyn Fn(&Claim) -> Option<u64>,
-    ) -> Inputs {
-        let claim_rules = ClaimRules::new(anchors, replica);
-        let mut cache = self.cluster_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        Inputs {
-            cluster: cache.refresh(replica, names, claim_rules, verify),
-            claim_rules,
-        }
     }
 
     /// Whether there is a record of the domain, even a deleted one.
@@ -239,23 +184,6 @@ impl ViewReader {
             let count = |scope: &Scope| (replica.intents(scope).count(), replica.facts(scope).count());
             replica.scopes().map(|scope| (scope.clone(), count(scope))).collect()
         })
-    }
-
-    /// Runs `look` on the up-to-date catalogue of all objects, which is used for cross-object validation.
-    pub(crate) fn with_catalogue<T>(&self, look: impl FnOnce(&Catalogue) -> T) -> T {
-        let cluster = self.membership.cluster();
-        let node_addresses = self.cluster().addresses.clone();
-        let cluster_version = self.membership.upgrade().agreed;
-        let mut guard = self.catalogue_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        self.membership.read(|replica| {
-            let verify = |claim: &Claim| self.verify_claim(claim, &cluster.anchors, cluster.id, replica);
-            guard.refresh(replica, ClaimRules::new(&cluster.anchors, replica), &verify);
-        });
-        guard.catalogue.disjoint_subnets = cluster_version < 7;
-        guard.catalogue.exclusive_sources = cluster_version < overlay::view::workload::SINCE;
-        guard.catalogue.small_policies = cluster_version < 7;
-        guard.catalogue.node_addresses = node_addresses;
-        look(&guard.catalogue)
     }
 
     /// Digest of a scope's records.
@@ -300,51 +228,35 @@ impl ViewReader {
             .collect()
     }
 
-    fn outdated(&self, replica: &Replica, scope: &Scope, what: &CompileScope) -> Vec<OutdatedFact> {
-        let (view, names) = match what {
-            CompileScope::Absent => (None, None),
-            CompileScope::Partial(part) => (Some(part.view()), Some(part.names())),
-            CompileScope::Full(whole) => (Some(&whole.0), None),
-        };
-        let here = self.membership.id();
-        LocalFacts { replica, scope, here }.outdated(view, names)
+    /// Verifies claims without holding the replica's lock.
+    pub(super) fn verifier(&self) -> impl Fn(&Claim) -> Option<u64> {
+        let cluster = self.membership.cluster();
+        let keyring = LazyCell::new(|| self.membership.read(|replica| replica.keyring().clone()));
+        move |claim| self.verify_claim(claim, &cluster.anchors, cluster.id, &keyring)
     }
 
     /// Verifies a claim through the cache, and returns the version of the latest anchor list that proves it.
-    fn verify_claim(&self, claim: &Claim, anchors: &Anchors, cluster: ClusterId, replica: &Replica) -> Option<u64> {
-        let known_as = Digest::of(&[&postcard::to_stdvec(&(anchors.version, claim)).ok()?]);
-        let verdicts = || self.claim_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let nodes = replica.keyring().size();
-        {
-            let known = verdicts();
-            if let Some(list) = known.valid.get(&known_as) {
-                return Some(*list);
-            }
-            if known.invalid.get(&known_as) == Some(&nodes) {
-                return None;
-            }
+    fn verify_claim(
+        &self,
+        claim: &Claim,
+        anchors: &Anchors,
+        cluster: ClusterId,
+        keyring: &impl Deref<Target = Keyring>,
+    ) -> Option<u64> {
+        let digest = Digest::of(&[&postcard::to_stdvec(&(anchors.version, claim)).ok()?]);
+        let verdicts = || lock(&self.claim_cache);
+        if let Some(list) = verdicts().valid.get(&digest) {
+            return Some(*list);
         }
-        let proof = claim.verify(anchors, replica.keyring(), cluster);
+        let nodes = keyring.size();
+        if verdicts().invalid.get(&digest) == Some(&nodes) {
+            return None;
+        }
+        let proof = claim.verify(anchors, keyring, cluster);
         match proof {
-            Some(list) => insert_bounded(&mut verdicts().valid, known_as, list),
-            None => insert_bounded(&mut verdicts().invalid, known_as, nodes),
+            Some(list) => insert_bounded(&mut verdicts().valid, digest, list),
+            None => insert_bounded(&mut verdicts().invalid, digest, nodes),
         }
         proof
     }
-}
-
-/// The first object that this build cannot decode, with the reason.
-fn undecodable(replica: &Replica, domain: &DomainName, what: &CompileScope) -> Option<String> {
-    let view = match what {
-        CompileScope::Partial(part) => part.view(),
-        CompileScope::Full(whole) => &whole.0,
-        // An undecodable Domain has no view, like a deleted one.
-        CompileScope::Absent => {
-            let record = replica.intent(&Scope::Domain(domain.clone()), &Kind::Domain.key(domain))?;
-            let error = Spec::decode(Kind::Domain, record.visible().body.as_ref()?).err()?;
-            return Some(format!("Domain {domain} ({error})"));
-        }
-    };
-    let ((kind, name), error) = view.unreadable.first_key_value()?;
-    Some(format!("{kind} {name} ({error})"))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datapath::{Datapath, UnderlayMtu};
+use datapath::{SharedDatapath, UnderlayMtu};
 use membership::hlc::Stamp;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
@@ -36,7 +36,7 @@ pub(crate) enum VtepError {
 pub(crate) async fn publish(
     membership: &Membership,
     view_reader: &ViewReader,
-    datapath: &Datapath,
+    datapath: &SharedDatapath,
     addresses: &Addresses,
     port: u16,
 ) -> Result<Option<Duration>, VtepError> {
@@ -48,7 +48,7 @@ pub(crate) async fn publish(
         facts.find_map(|fact| Some((Vtep::decode(fact.body.as_ref()?).ok()?, fact.stamp)))
     });
     let (published, since) = published.unzip();
-    let known = mtu(datapath.underlay_mtu()?, published.as_ref());
+    let known = mtu(datapath.lock().await.underlay_mtu()?, published.as_ref());
     let held = published.as_ref().zip(since).and_then(|(published, since)| {
         let held = remaining_hold_down(since, membership.stamp()).filter(|_| known > published.underlay_mtu)?;
         Some((held, published.underlay_mtu))

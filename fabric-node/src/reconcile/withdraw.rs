@@ -12,6 +12,7 @@ use membership::service::FactWrite;
 use overlay::fact::{Attachment, Content, Detachment, FactKind};
 use overlay::name::EndpointName;
 use overlay::object::Kind;
+use overlay::view::workload::{Learned, Standby};
 use overlay::view::{View, precedence};
 
 /// One of this host's facts about an endpoint that must be replaced or withdrawn.
@@ -64,8 +65,8 @@ impl LocalFacts<'_> {
     /// older attachment any more. An endpoint that is merely unknown is kept, since its object may not have arrived
     /// yet. If the view is partial, `names` lists the endpoints that it covers.
     pub(crate) fn outdated(&self, view: Option<&View>, names: Option<&BTreeSet<EndpointName>>) -> Vec<OutdatedFact> {
-        let facts = self.replica.facts_from(self.scope, self.here);
-        let mine = facts.filter(|fact| {
+        let facts = self.facts_about(names);
+        let mine = facts.iter().filter(|fact| {
             matches!(
                 FactKind::of(&fact.key),
                 Some(FactKind::Attachment | FactKind::Standby | FactKind::Learned)
@@ -73,7 +74,6 @@ impl LocalFacts<'_> {
         });
         let outdated = mine.filter_map(|fact| {
             let body = match fact.key.name.parse::<Label>() {
-                Ok(endpoint) if names.is_some_and(|names| !names.contains(&endpoint)) => return None,
                 Ok(endpoint) => self.replacement(fact, &endpoint, view)?,
                 Err(_) => None,
             };
@@ -86,14 +86,31 @@ impl LocalFacts<'_> {
                 },
             })
         });
-        outdated.chain(self.overridden_objects()).collect()
+        outdated.chain(self.overridden_objects(&facts)).collect()
+    }
+
+    /// This host's facts, optionally only those that may become outdated with these endpoints.
+    fn facts_about(&self, names: Option<&BTreeSet<EndpointName>>) -> Vec<&Fact> {
+        let Some(names) = names else {
+            return self.replica.facts_from(self.scope, self.here).collect();
+        };
+        let keys = names.iter().flat_map(|name| {
+            [
+                Attachment::key(name),
+                Standby::key(name),
+                Learned::key(name),
+                hosted::fact_key(&Kind::Endpoint.key(name)),
+            ]
+        });
+        keys.filter_map(|key| self.replica.fact(self.scope, self.here, &key))
+            .collect()
     }
 
     /// The withdrawals of this host's objects that another write has changed or deleted.
-    fn overridden_objects(&self) -> impl Iterator<Item = OutdatedFact> {
+    fn overridden_objects(&self, facts: &[&Fact]) -> impl Iterator<Item = OutdatedFact> {
         let is_overridden = |key: Key| self.replica.is_overridden(self.scope, &key);
-        let facts = self.replica.facts_from(self.scope, self.here);
         facts
+            .iter()
             .filter(move |fact| hosted::object_key(&fact.key).is_some_and(is_overridden))
             .map(|fact| OutdatedFact {
                 version: (fact.epoch, fact.seq),
@@ -106,8 +123,8 @@ impl LocalFacts<'_> {
     }
 
     /// Whether the fact is still outdated, that is, its deleted endpoint has not been recreated.
-    pub(crate) fn is_still_outdated(&self, word: &OutdatedFact) -> bool {
-        !word.deleted || self.is_deleted(&word.write.key.name)
+    pub(crate) fn is_still_outdated(&self, fact: &OutdatedFact) -> bool {
+        !fact.deleted || self.is_deleted(&fact.write.key.name)
     }
 
     fn is_deleted(&self, endpoint: &str) -> bool {
@@ -260,7 +277,7 @@ mod tests {
         /// Replaces this host's outdated facts, and returns the writes.
         fn withdraw_outdated(&mut self) -> Vec<Authored> {
             let outdated = self.local_facts(&red()).outdated(Some(&self.view()), None);
-            outdated.into_iter().map(|word| self.publish(word.write)).collect()
+            outdated.into_iter().map(|fact| self.publish(fact.write)).collect()
         }
 
         fn fact_count(&self) -> usize {

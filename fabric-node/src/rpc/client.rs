@@ -5,19 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use datapath::{EvpnStatus, InboundConnection, StepReport};
-use ipnet::IpNet;
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
-use overlay::forwarding::TrackedConnection;
-use overlay::forwarding::chain::TrackedStep;
-use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::function::Digest;
 use overlay::name::Vni;
-use overlay::view::edge::PortBlock;
 use tokio::time::Instant;
 
 use super::pages::Exports;
 use super::server;
+use super::transfer::Transferable;
 use super::wire::{self, Request, Response, WireError};
 use crate::api::reports::{BgpReport, Report};
 use crate::context::Context;
@@ -91,40 +87,9 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// The page of conntrack entries that follows `after`.
-    pub(crate) async fn connections(
-        self,
-        domain: Label,
-        prefixes: Vec<IpNet>,
-        after: Option<TrackedConnection>,
-    ) -> Result<Vec<TrackedConnection>, RpcError> {
-        call!(self, Request::Connections { domain, prefixes, after } => Connections)
-    }
-
-    /// The page of NAT entries that follows `after`.
-    pub(crate) async fn translations(
-        self,
-        domain: Label,
-        prefixes: Vec<IpNet>,
-        after: Option<TrackedTranslation>,
-    ) -> Result<Vec<TrackedTranslation>, RpcError> {
-        call!(self, Request::Translations { domain, prefixes, after } => Translations)
-    }
-
-    /// The page of the chain steps' flow state that follows `after`.
-    pub(crate) async fn step_flows(
-        self,
-        domain: Label,
-        prefixes: Vec<IpNet>,
-        after: Option<TrackedStep>,
-    ) -> Result<Vec<TrackedStep>, RpcError> {
-        let after = after.map(Box::new);
-        call!(self, Request::StepFlows { domain, prefixes, after } => StepFlows)
-    }
-
-    /// The newest closed SNAT connections in these blocks.
-    pub(crate) async fn closed_connections(self, blocks: Vec<PortBlock>) -> Result<Vec<ClosedConnection>, RpcError> {
-        call!(self, Request::Closed(blocks) => Closed)
+    /// The page of a migrating endpoint's entries that follows `after`.
+    pub(crate) async fn page<T: Transferable>(self, filter: &T::Filter, after: Option<T>) -> Result<Vec<T>, RpcError> {
+        T::page_of(self.call(T::request(filter.clone(), after)).await?).ok_or(RpcError::UnexpectedReply)
     }
 
     pub(crate) async fn gateways(self) -> Result<Vec<Report>, RpcError> {

@@ -4,14 +4,16 @@ mod client;
 mod confirm;
 mod pages;
 mod server;
+mod transfer;
 mod wire;
 
 pub(crate) use self::client::{Client, observe};
 pub(crate) use self::confirm::confirm;
 pub(crate) use self::pages::Exports;
 pub(crate) use self::server::serve;
+pub(crate) use self::transfer::{Addresses, Transferable};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::wire::fuzz_decode;
 #[cfg(test)]
 pub(crate) use self::wire::fuzz_seed;
-pub(crate) use self::wire::{CONNECTIONS_PAGE, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE, decode, encode};
+pub(crate) use self::wire::{decode, encode};

@@ -1,115 +1,101 @@
 //! Splits the state of a migrating endpoint into pages, and reads the maps only once for all of them.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::any::Any;
+use std::sync::Mutex;
+use std::time::Duration;
+use std::vec::IntoIter;
 
-use ipnet::IpNet;
-use membership::id::Label;
-use overlay::forwarding::TrackedConnection;
-use overlay::forwarding::chain::TrackedStep;
-use overlay::forwarding::edge::TrackedTranslation;
+use tokio::time::Instant;
 
-use super::wire::{CONNECTIONS_PAGE, STEP_FLOWS_PAGE, TRANSLATIONS_PAGE};
+use super::transfer::Transferable;
+use super::wire::Request;
+use crate::locks::lock;
 
-/// The number of concurrent transfers, as when a host is evacuated, that need only one export each.
-const TRANSFERS_MAX: usize = 16;
+/// How long the rest of an export is kept for its next request.
+const LIFETIME: Duration = Duration::from_secs(30);
 
 /// The exports that other nodes are fetching.
 #[derive(Debug, Default)]
-pub(crate) struct Exports {
-    pub(super) connections: Pager<TrackedConnection, CONNECTIONS_PAGE>,
-    pub(super) translations: Pager<TrackedTranslation, TRANSLATIONS_PAGE>,
-    pub(super) step_flows: Pager<TrackedStep, STEP_FLOWS_PAGE>,
-}
+pub(crate) struct Exports(Mutex<Vec<Unsent>>);
 
-/// Identifies a page.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct PageRequest<T> {
-    pub(super) domain: Label,
-    pub(super) prefixes: Vec<IpNet>,
-    /// The last entry of the previous page.
-    pub(super) after: Option<T>,
-}
-
-/// Keeps the unsent entries of the latest exports, each with the request that will ask for them. Any other request
-/// causes a new export.
 #[derive(Debug)]
-pub(super) struct Pager<T, const SIZE: usize>(Mutex<VecDeque<(PageRequest<T>, Vec<T>)>>);
-
-impl<T, const SIZE: usize> Default for Pager<T, SIZE> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
+struct Unsent {
+    /// The request that will ask for the entries.
+    next: Request,
+    /// An [`IntoIter`] of the entries.
+    entries: Box<dyn Any + Send>,
+    since: Instant,
 }
 
-impl<T: Copy + PartialEq, const SIZE: usize> Pager<T, SIZE> {
-    /// The entries that follow `request.after` in the order of `key`. Only a full page is sorted.
-    pub(super) async fn page<K: Ord, E, Export: Future<Output = Result<Vec<T>, E>>>(
+impl Exports {
+    /// The page that follows `after`. If that entry ends no known page, as after a restart, the transfer starts over.
+    pub(super) async fn page<T: Transferable, E>(
         &self,
-        request: PageRequest<T>,
-        key: fn(&T) -> K,
-        export: impl FnOnce(Label, Vec<IpNet>) -> Export,
+        filter: T::Filter,
+        after: Option<T>,
+        export: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
-        let unsent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = {
-            let mut unsent = unsent();
-            let position = unsent.iter().position(|(next, _)| *next == request);
-            position.and_then(|position| unsent.remove(position))
+        let request = T::request(filter.clone(), after);
+        lock(&self.0).retain(|unsent| unsent.since.elapsed() < LIFETIME);
+        let kept = lock(&self.0).extract_if(.., |unsent| unsent.next == request).next();
+        let mut entries: Box<IntoIter<T>> = match kept.and_then(|unsent| unsent.entries.downcast().ok()) {
+            Some(entries) => entries,
+            None => export.await?.into_iter().into(),
         };
-        let mut entries = match kept {
-            Some((_, entries)) => entries,
-            None => export(request.domain.clone(), request.prefixes.clone()).await?,
-        };
-        entries.retain(|it| Some(key(it)) > request.after.as_ref().map(key));
-        if entries.len() >= SIZE {
-            entries.sort_unstable_by_key(key);
-            let rest = entries.split_off(SIZE);
-            let after = entries.last().copied();
-            let mut unsent = unsent();
-            unsent.push_front((PageRequest { after, ..request }, rest));
-            unsent.truncate(TRANSFERS_MAX);
+        let page = Vec::from_iter(entries.by_ref().take(T::PAGE));
+        if page.len() == T::PAGE {
+            let next = T::request(filter, page.last().copied());
+            lock(&self.0).push(Unsent {
+                next,
+                entries,
+                since: Instant::now(),
+            });
         }
-        Ok(entries)
+        Ok(page)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use overlay::forwarding::edge::ClosedConnection;
 
     use super::*;
 
-    async fn next_page(pager: &Pager<u32, 3>, domain: &str, received: &mut Vec<u32>, exports: &Cell<u32>) {
-        let request = PageRequest {
-            domain: domain.parse().unwrap(),
-            prefixes: Vec::new(),
-            after: received.last().copied(),
+    fn entries(addresses: u8, count: usize) -> Vec<ClosedConnection> {
+        let entry = |ports| ClosedConnection {
+            age: 0,
+            addresses: addresses.into(),
+            ports,
+            sequence: 0,
+            timestamp: 0,
         };
-        let export = |domain: Label, _| async move {
-            exports.set(exports.get() + 1);
-            let last = if domain.as_str() == "red" { 60 } else { 70 };
-            Ok::<_, ()>(vec![last, 4, 1, 5, 3, 2])
-        };
-        received.extend(pager.page(request, |it| *it, export).await.unwrap());
+        (0..).map(entry).take(count).collect()
     }
 
     #[tokio::test]
-    async fn a_transfer_exports_once() {
-        let (pager, exports, mut received) = Default::default();
-        for _ in 0..3 {
-            next_page(&pager, "red", &mut received, &exports).await;
+    async fn concurrent_transfers_are_complete_and_export_once_each() {
+        let all = [
+            entries(1, 2 * ClosedConnection::PAGE),
+            entries(2, 2 * ClosedConnection::PAGE + 1),
+        ];
+        let (exports, mut received, mut count) = (Exports::default(), [Vec::new(), Vec::new()], 0);
+        for turn in [0, 1].repeat(3) {
+            let export = async {
+                count += 1;
+                Ok::<_, ()>(all[turn].clone())
+            };
+            let page = exports.page(Vec::new(), received[turn].last().copied(), export).await;
+            received[turn].extend(page.unwrap());
         }
-        assert_eq!((received, exports.get()), (vec![1, 2, 3, 4, 5, 60], 1));
+        assert!(received == all && count == 2 && lock(&exports.0).is_empty());
     }
 
     #[tokio::test]
-    async fn concurrent_transfers_export_once_each() {
-        let (pager, exports, mut red, mut blue) = Default::default();
-        for _ in 0..3 {
-            next_page(&pager, "red", &mut red, &exports).await;
-            next_page(&pager, "blue", &mut blue, &exports).await;
-        }
-        assert_eq!((red, blue), (vec![1, 2, 3, 4, 5, 60], vec![1, 2, 3, 4, 5, 70]));
-        assert_eq!(exports.get(), 2);
+    async fn a_forgotten_transfer_starts_over() {
+        let (exports, all) = (Exports::default(), entries(1, 3));
+        let page = exports
+            .page(Vec::new(), Some(all[1]), async { Ok::<_, ()>(all.clone()) })
+            .await;
+        assert_eq!(page, Ok(all));
     }
 }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use datapath::Datapath;
+use datapath::{Datapath, Exporter};
+use ipnet::IpNet;
 use tokio::time::Instant;
 
-use super::pages::{Exports, PageRequest};
-use super::wire::{self, CONNECTIONS_PAGE, Request, Response};
+use super::pages::Exports;
+use super::transfer::{Addresses, Transferable};
+use super::wire::{self, Request, Response};
 use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::gateways;
@@ -35,6 +37,10 @@ pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>>(
 
 pub(super) async fn handle(context: &Context, exports: &Exports, request: Request) -> Result<Response, ApiError> {
     let reconcile = &context.reconcile;
+    let closed = |blocks: Vec<_>, after| async move {
+        let export = reconcile.export(None, |exporter| exporter.closed(&blocks));
+        exports.page(blocks.clone(), after, export).await.map(Response::Closed)
+    };
     Ok(match request {
         Request::AwaitProgrammed { marks, millis } => {
             let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
@@ -49,54 +55,35 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
             prefixes,
             after,
         } => {
-            let request = PageRequest {
-                domain,
-                prefixes,
-                after,
-            };
-            let export =
-                |domain, prefixes: Vec<_>| reconcile.with_datapath(move |it| it.export_connections(&domain, &prefixes));
-            Response::Connections(exports.connections.page(request, |it| it.tuple, export).await?)
+            let addresses = Addresses { domain, prefixes };
+            Response::Connections(page(context, exports, addresses, after, Exporter::connections).await?)
         }
         Request::Translations {
             domain,
             prefixes,
             after,
         } => {
-            let request = PageRequest {
-                domain,
-                prefixes,
-                after,
-            };
-            let export = |domain, prefixes: Vec<_>| {
-                reconcile.with_datapath(move |it| it.export_translations(&domain, &prefixes))
-            };
-            Response::Translations(exports.translations.page(request, |it| it.original, export).await?)
+            let addresses = Addresses { domain, prefixes };
+            Response::Translations(page(context, exports, addresses, after, Exporter::translations).await?)
         }
         Request::StepFlows {
             domain,
             prefixes,
             after,
         } => {
-            let after = after.map(|it| *it);
-            let request = PageRequest {
-                domain,
-                prefixes,
-                after,
-            };
-            let export =
-                |domain, prefixes: Vec<_>| reconcile.with_datapath(move |it| it.export_steps(&domain, &prefixes));
-            Response::StepFlows(exports.step_flows.page(request, |it| it.key, export).await?)
+            let addresses = Addresses { domain, prefixes };
+            Response::StepFlows(page(context, exports, addresses, after.map(|step| *step), Exporter::steps).await?)
         }
-        Request::Closed(blocks) => {
-            let mut closed = reconcile.with_datapath(move |it| it.export_closed(&blocks)).await?;
-            closed.truncate(2 * CONNECTIONS_PAGE);
-            Response::Closed(closed)
-        }
+        Request::Closed(blocks) => closed(blocks, None).await?,
+        Request::ClosedAfter(blocks, after) => closed(blocks, Some(after)).await?,
         Request::Observe(_) => return Err(ApiError::internal("the observer handles this call")),
-        Request::Gateways => Response::Gateways(gateways::reports(&reconcile.directory)),
-        Request::Bgp(destination) => Response::Bgp(gateways::routing_report(&reconcile.directory, destination)),
-        Request::Evpn(vni) => Response::Evpn(reconcile.with_datapath(move |it| Ok(it.evpn_status(vni))).await?),
+        Request::Gateways => Response::Gateways(gateways::reports(reconcile)),
+        Request::Bgp(destination) => Response::Bgp(gateways::routing_report(reconcile, destination)),
+        Request::Evpn(vni) => Response::Evpn(
+            reconcile
+                .with_datapath(|datapath| Ok(datapath.evpn_status(vni)))
+                .await?,
+        ),
         Request::Inbound {
             domain,
             connections,
@@ -110,13 +97,26 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         }
         Request::Drain(drained) => {
             gateways::set_drained(&context.membership, drained).await?;
-            Response::Gateways(gateways::reports(&reconcile.directory))
+            Response::Gateways(gateways::reports(reconcile))
         }
         Request::StorePackage(bytes) => context.store_package(bytes).await.map(|()| Response::Programmed)?,
         Request::Package(digest) => Response::Package(context.packages.get(&digest)),
         Request::Steps(domain) => {
-            let all = reconcile.with_datapath(|it| it.steps()).await?;
-            Response::Steps(all.into_iter().filter(|it| *it.domain() == domain).collect())
+            let all = reconcile.with_datapath(|datapath| datapath.steps()).await?;
+            Response::Steps(all.into_iter().filter(|step| *step.domain() == domain).collect())
         }
     })
+}
+
+async fn page<T: Transferable<Filter = Addresses>>(
+    context: &Context,
+    exports: &Exports,
+    addresses: Addresses,
+    after: Option<T>,
+    export: fn(&Exporter, &[IpNet]) -> Result<Vec<T>, datapath::Error>,
+) -> Result<Vec<T>, ApiError> {
+    let export = context.reconcile.export(Some(&addresses.domain), |exporter| {
+        export(exporter, &addresses.prefixes)
+    });
+    Ok(exports.page(addresses.clone(), after, export).await?)
 }

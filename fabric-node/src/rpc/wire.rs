@@ -20,14 +20,9 @@ use crate::api::reports::{BgpReport, Report};
 
 /// Version of the RPC encoding.
 const VERSION: u8 = 1;
-/// The number of conntrack entries that fit in one frame.
-pub(crate) const CONNECTIONS_PAGE: usize = 16_384;
-/// A translation has two tuples.
-pub(crate) const TRANSLATIONS_PAGE: usize = CONNECTIONS_PAGE / 2;
-pub(crate) const STEP_FLOWS_PAGE: usize = CONNECTIONS_PAGE / 4;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// Replies once the marked writes are applied, or after the timeout.
     AwaitProgrammed {
         marks: Vec<Mark>,
@@ -75,15 +70,16 @@ pub(super) enum Request {
         connections: Vec<InboundConnection>,
         are_closed: bool,
     },
+    /// The next page of [`Self::Closed`]. Releases up to 0.3 refuse it.
+    ClosedAfter(Vec<PortBlock>, ClosedConnection),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Response {
+pub(crate) enum Response {
     /// The writes are applied.
     Programmed,
     /// The writes were not applied before the timeout.
     NotYet,
-    /// Full pages are sorted by tuple.
     Connections(Vec<TrackedConnection>),
     Translations(Vec<TrackedTranslation>),
     Gateways(Vec<Report>),
@@ -127,9 +123,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn fuzz_decode(bytes: &[u8]) {
     let _answer = decode::<Response>(bytes);
-    if let Ok(question) = decode::<Request>(bytes) {
-        let again = encode(&question).and_then(|bytes| decode(&bytes));
-        assert_eq!(again, Ok(question));
+    if let Ok(request) = decode::<Request>(bytes) {
+        let again = encode(&request).and_then(|bytes| decode(&bytes));
+        assert_eq!(again, Ok(request));
     }
 }
 

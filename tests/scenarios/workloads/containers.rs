@@ -1,10 +1,13 @@
 //! Container runtime cases beyond ADD and DEL: crashes, unsupported options, a full subnet, and the netavark plugin.
 
+use std::collections::BTreeSet;
 use std::io::{Seek as _, Write as _};
+use std::thread;
 
 use anyhow::{Result, ensure};
 use fabric_tests::cni::Plugin;
 use fabric_tests::deadline::eventually;
+use fabric_tests::fault::Stopped;
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::command;
 use fabric_tests::sandbox::contains;
@@ -22,6 +25,8 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("container_that_ends_without_del_frees_its_address", crash),
         step("cni_refuses_what_it_cannot_honour_and_names_the_field", refusals),
         step("cni_status_reports_a_full_subnet", full_subnet),
+        step("concurrent_containers_get_different_addresses", concurrent),
+        step("an_attach_that_waits_for_the_anchors_delays_no_other_write", slow_claim),
         step("netavark_plugin_connects_and_names_a_container", netavark),
     ]
 }
@@ -87,6 +92,48 @@ fn full_subnet(lab: &Lab) -> Result<()> {
     ensure!(plugin.error("STATUS", None)? == 50);
     containers.pop();
     eventually("a free address", || plugin.call("STATUS", None)).map(drop)
+}
+
+/// In the second round, all prefer the same address, which the host still holds.
+fn concurrent(lab: &Lab) -> Result<()> {
+    let tenant = Tenant::create(
+        lab,
+        "burst",
+        "allow",
+        &[object("Network", "lan", "subnets: [10.1.0.0/29]")],
+    )?;
+    let plugin = &Plugin::new(tenant, "fab1");
+    for round in ["a", "b"] {
+        let added = thread::scope(|scope| {
+            let adding = [1, 2, 3, 4, 5].map(|n| scope.spawn(move || add(plugin, &format!("{round}{n}"))));
+            Result::<Vec<_>>::from_iter(adding.map(|thread| thread.join().expect("no panic")))
+        })?;
+        ensure!(
+            BTreeSet::from_iter(added.iter().map(|(_, addresses)| addresses)).len() == 5,
+            "{added:?}"
+        );
+        for (container, _) in &added {
+            plugin.call("DEL", Some(&container.name))?;
+        }
+    }
+    Ok(())
+}
+
+fn slow_claim(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "patient")?;
+    let plugin = Plugin::new(tenant, "fab1");
+    let container = plugin.container("one")?;
+    thread::scope(|scope| {
+        let anchors = [Stopped::daemon(lab, "fab2")?, Stopped::daemon(lab, "fab3")?];
+        let adding = scope.spawn(|| plugin.call("ADD", Some(&container.name)));
+        has_containers(tenant, &[&container])?;
+        for object in ["endpoint patient/far", "router patient/core"] {
+            tenant.ctl("fab1", &format!("delete {object}"))?;
+        }
+        drop(anchors);
+        // If the deletions had waited for it, it would have failed by now.
+        adding.join().expect("no panic").map(drop)
+    })
 }
 
 /// Calls the `fabric-netavark` plugin directly. `tests/runtimes` tests it under the real netavark.

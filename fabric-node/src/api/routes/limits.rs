@@ -1,5 +1,7 @@
 //! Applies the size, time and concurrency limits to all requests.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use futures::future::OptionFuture;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use membership::id::Label;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -18,6 +21,7 @@ use crate::api::BODY_MAX;
 use crate::api::backend::Author;
 use crate::api::disconnect::CLIENT_GONE;
 use crate::api::types::error::{ApiError, Code};
+use crate::blocking::blocking_future;
 use crate::shares::Semaphores;
 
 /// Maximum number of concurrent requests. Reads and writes are limited separately, so that reads never queue behind
@@ -40,6 +44,8 @@ pub(super) struct RequestLimits {
     pools: Semaphores<(bool, bool)>,
     /// By user, and whether the request is a write.
     users: Semaphores<(Label, bool)>,
+    /// By user. Their requests compute on at most a quarter of the CPUs.
+    cores: Semaphores<Label>,
     /// Write requests in progress.
     running_writes: TaskTracker,
 }
@@ -49,6 +55,7 @@ impl RequestLimits {
         Self {
             pools: Semaphores::new(CONCURRENT_MAX),
             users: Semaphores::new(USER_CONCURRENT_MAX as usize),
+            cores: Semaphores::new(std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(4))),
             running_writes,
         }
     }
@@ -85,8 +92,13 @@ pub(super) async fn enforce(State(limits): State<Arc<RequestLimits>>, request: R
         Ok(admitted) => admitted,
         Err(refusal) => return refusal.into_response(),
     };
+    let core = match request.extensions().get() {
+        Some(ConnectInfo(Author::Restricted(name, _))) => Some(limits.cores.of(name)),
+        _ => None,
+    };
     let answered = async move {
-        let response = next.run(request).await;
+        // Parsing, listing and encoding take as long as a domain is large.
+        let response = start_on(core, blocking_future(next.run(request))).await;
         drop(permits);
         response
     };
@@ -106,6 +118,18 @@ pub(super) async fn enforce(State(limits): State<Arc<RequestLimits>>, request: R
         }
         Err(_) => ApiError::try_again(format!("not done within {} s", REQUEST_TIMEOUT.as_secs())).into_response(),
     }
+}
+
+/// Holds a permit until `work` first waits, by when a request has done most of its computing. Later it may hold locks that
+/// others need, so it must not queue again.
+async fn start_on<T>(core: Option<Arc<Semaphore>>, work: impl Future<Output = T>) -> T {
+    let mut permit = OptionFuture::from(core.map(Semaphore::acquire_owned)).await;
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        let _permit = permit.take();
+        work.as_mut().poll(context)
+    })
+    .await
 }
 
 /// Buffers a request's body, up to the size limit.

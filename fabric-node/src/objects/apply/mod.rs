@@ -29,21 +29,16 @@ use crate::api::disconnect::unless_client_leaves;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{Action, Applied, AppliedObject, Apply, Programmed};
-use crate::blocking::blocking;
 use crate::display::title;
 use crate::etcd_store::Resource;
 use crate::rpc;
+use crate::write_lock::{Guard, Item};
 
 /// Timeout for all nodes to apply the change, if the request sets `wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Above this size in bytes, parsing the manifests takes long enough to delay other tasks.
-const LARGE_MANIFEST_BYTES: usize = 64 * 1024;
 
 /// What a dry run would have written to domains that have endpoints.
 type DryRunWrites = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
-
-/// The locks that keep a plan valid.
-type Locks<'a> = Vec<Box<dyn Send + 'a>>;
 
 /// Applies manifests, and returns once `replicas` other nodes have the objects on disk.
 pub(crate) async fn apply(
@@ -55,13 +50,7 @@ pub(crate) async fn apply(
 ) -> Result<(Applied, DryRunWrites), ApiError> {
     // A removed node refuses even a no-op, because its copy of the objects may be out of date.
     store.membership.check_member()?;
-    let large = request.objects.len() > BATCH_RECORDS_MAX
-        || request.manifests.iter().map(|it| it.text.len()).sum::<usize>() > LARGE_MANIFEST_BYTES;
-    let mut documents = if large {
-        blocking(|| request::parse(&request))
-    } else {
-        request::parse(&request)
-    }?;
+    let mut documents = request::parse(&request)?;
     request.objects = Vec::new();
     let owner = owner::assign(&request, &mut documents)?;
     let asked = request::preconditions(&documents, only_if)?;
@@ -139,65 +128,75 @@ async fn writer<'a>(
         return Ok(store.local_writer());
     }
     let mut resources = BTreeSet::from_iter(documents.iter().map(|it| Resource::Domain(it.object.domain.clone())));
-    let is_cluster_wide =
-        |spec: &Spec| matches!(spec, Spec::Gateway(_) | Spec::Network(NetworkSpec { vni: Some(_), .. }));
-    if documents.iter().any(|it| is_cluster_wide(&it.object.spec)) {
+    if documents.iter().any(is_cluster_wide) {
         resources.insert(Resource::VnisAndExternalAddresses);
     }
     store.writer(resources).await
 }
 
-async fn plan<'a>(
-    store: &'a ObjectStore,
+/// Whether the object may conflict with one of another domain.
+fn is_cluster_wide(document: &Document) -> bool {
+    matches!(
+        document.object.spec,
+        Spec::Gateway(_) | Spec::Network(NetworkSpec { vni: Some(_), .. })
+    )
+}
+
+fn domains(documents: &[Document]) -> BTreeSet<&Label> {
+    documents.iter().map(|document| &document.object.domain).collect()
+}
+
+/// Returns the plans, and the locks that keep them valid.
+async fn plan(
+    store: &ObjectStore,
     author: &Author,
     documents: &[Document],
     request: &Apply,
     owner: Option<&Label>,
-) -> Result<(Vec<Plan>, Locks<'a>), ApiError> {
-    let objects: Vec<Object> = documents.iter().map(|it| it.object.clone()).collect();
+) -> Result<(Vec<Plan>, Vec<Guard>), ApiError> {
+    let objects = documents.iter().map(|document| &document.object);
     // What an editor or an owner may do depends on the stored objects, so they must not change meanwhile.
-    let exclusive = request.prune
+    let is_simple = !(request.dry_run
+        || request.prune
         || owner.is_some()
-        || objects.len() > BATCH_RECORDS_MAX
+        || documents.len() > BATCH_RECORDS_MAX
         || matches!(author, Author::Restricted(..))
-        || objects.iter().any(floating::lacks_address);
-    let mut locks = Locks::new();
-    for domain in BTreeSet::from_iter(objects.iter().filter(|_| !request.dry_run).map(|it| &it.domain)) {
-        let lock = store.writes.domain(domain);
-        locks.push(if exclusive {
-            Box::new(lock.write_owned().await)
-        } else {
-            Box::new(lock.read_owned().await)
-        });
-    }
-    if exclusive || request.dry_run {
-        drop(objects);
-        let mut contested = BTreeSet::new();
-        loop {
-            let plans = blocking(|| plan_on_snapshot(store, author, documents, request.prune, owner, &contested))?;
-            let planned = if request.dry_run { &[] } else { &plans[..] };
-            let held = floating::claim_addresses(store, planned, documents).await;
-            if held.is_subset(&contested) {
-                return Ok((plans, locks));
-            }
-            contested.extend(held);
+        || objects.clone().any(floating::lacks_address));
+    let reaches_others = documents.iter().any(is_cluster_wide);
+    let domains = Vec::from_iter(domains(documents));
+    if is_simple
+        && !reaches_others
+        && let [domain] = domains[..]
+    {
+        let objects = Vec::from_iter(objects.cloned());
+        if let Some((guard, verdicts)) = store
+            .writes
+            .try_shared(domain, &objects, || store.views.catalogue([domain]))
+            .await
+        {
+            return Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, vec![guard]));
         }
     }
-    let verdicts = if let Some((guard, verdicts)) = store
-        .writes
-        .try_shared(&objects, |look| store.views.with_catalogue(look))
-        .await
-    {
-        locks.push(Box::new(guard));
-        verdicts
-    } else {
-        locks.push(Box::new(store.writes.lock().await));
-        store.views.with_catalogue(|catalogue| admit(catalogue, &objects))
-    };
-    Ok((plan::plans(store, verdicts, Pruned::new(), documents)?, locks))
+    let mut guards = Vec::new();
+    for domain in if request.dry_run { &[] } else { &domains[..] } {
+        guards.push(store.writes.lock_domain(domain).await);
+    }
+    if is_simple && reaches_others {
+        guards.push(store.writes.lock(Item::VnisAndExternalAddresses).await);
+    }
+    let mut contested = BTreeSet::new();
+    loop {
+        let plans = plan_on_snapshot(store, author, documents, request.prune, owner, &contested)?;
+        let planned = if request.dry_run { &[] } else { &plans[..] };
+        let held = floating::claim_addresses(store, planned, documents).await;
+        if held.is_subset(&contested) {
+            return Ok((plans, guards));
+        }
+        contested.extend(held);
+    }
 }
 
-/// Plans the writes against a snapshot of all domains' objects. If another domain takes a VNI or an external address
+/// Plans the writes against a snapshot of the stored objects. If another domain takes a VNI or an external address
 /// meanwhile, the conflict is resolved like concurrent writes on two nodes.
 fn plan_on_snapshot(
     store: &ObjectStore,
@@ -207,7 +206,7 @@ fn plan_on_snapshot(
     owner: Option<&Label>,
     contested: &BTreeSet<IpAddr>,
 ) -> Result<Vec<Plan>, ApiError> {
-    let mut catalogue = store.views.with_catalogue(Catalogue::clone);
+    let mut catalogue = store.views.catalogue(domains(documents));
     catalogue.contested.clone_from(contested);
     catalogue.may_isolate = owner.is_some() && !matches!(author, Author::Restricted(..));
     let mut objects = Vec::from_iter(documents.iter().map(|it| it.object.clone()));

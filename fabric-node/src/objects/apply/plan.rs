@@ -97,7 +97,7 @@ pub(super) fn plans(
 ) -> Result<Vec<Plan>, ApiError> {
     let plans = admitted(verdicts, documents)?.into_iter().map(|(domain, mut changes)| {
         changes.iter_mut().for_each(|change| mark_if_conflicted(store, change));
-        let stored = store.views.with_catalogue(Catalogue::clone);
+        let stored = store.views.catalogue([&domain]);
         let pruned = pruned.remove(&domain).unwrap_or_default();
         Plan {
             order: order::batches(contents(&stored, &domain), &changes, &pruned),

@@ -1,13 +1,14 @@
 //! Quarantines domains whose records crash the daemon.
 //!
-//! A marker file names the domain that is being processed, so a marker found at startup identifies the domain on which
-//! the last run died. After two consecutive crashes (panics or process deaths) the domain is quarantined: it is not
+//! A marker file names the domains that are being processed, so one found at startup lists the suspects for the end of
+//! the last run. Suspects are then processed one at a time, so that the next crash blames only one of them.
+//! After two consecutive crashes (panics or process deaths) a domain is quarantined: it is not
 //! processed, and its forwarding state stays as it was. If its records change, it gets another attempt after a backoff
 //! that starts at 40 s and doubles with each crash, up to an hour.
 //!
 //! | file in the data directory | content |
 //! |---|---|
-//! | `handling.json` | the marker; empty while no domain is being processed |
+//! | `handling.json` | the marker: one line for each domain |
 //! | `quarantine.json` | the crash history: [`ledger`] |
 //!
 //! Neither file is fsynced: they must survive a crash of the process, not of the machine.
@@ -17,20 +18,23 @@ mod ledger;
 mod tests;
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use membership::record::Digest;
 use overlay::name::DomainName;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::sync::Notify;
 
 pub(crate) use self::ledger::Entry;
 use self::ledger::{FORMAT, Ledger};
+use crate::locks::lock;
 use crate::wallclock;
 
 const MARKER: &str = "handling.json";
@@ -60,12 +64,15 @@ struct Shared {
     directory: PathBuf,
     /// The marker file. `None` if it could not be opened, in which case process deaths go undetected.
     marker: Option<File>,
+    /// The lines of the marker.
+    active: Mutex<BTreeMap<DomainName, String>>,
+    suspect: tokio::sync::Mutex<()>,
     ledger: Mutex<Ledger>,
     released: Mutex<Vec<DomainName>>,
     changed: Notify,
 }
 
-/// The content of the marker file.
+/// A line of the marker file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Marker {
     domain: DomainName,
@@ -76,15 +83,15 @@ impl Quarantine {
     /// Loads the files that the last run left in the data directory. Unreadable files are logged and ignored, since the
     /// node can forward without them.
     pub(crate) fn open(directory: &Path) -> Self {
-        let mut ledger: Ledger = read(&directory.join(LEDGER)).unwrap_or_default();
+        let mut ledger: Ledger = read(&directory.join(LEDGER)).pop().unwrap_or_default();
         if ledger.format != FORMAT {
             ledger = Ledger::default();
         }
         let path = directory.join(MARKER);
-        let found: Option<Marker> = read(&path);
+        let found: Vec<Marker> = read(&path);
         let opened = OpenOptions::new()
             .create(true)
-            .truncate(false)
+            .truncate(true)
             .write(true)
             .mode(0o600)
             .open(&path);
@@ -92,17 +99,24 @@ impl Quarantine {
         let quarantine = Self(Arc::new(Shared {
             directory: directory.to_owned(),
             marker: handling,
+            active: Mutex::default(),
+            suspect: Default::default(),
             ledger: Mutex::new(ledger),
             released: Mutex::default(),
             changed: Notify::new(),
         }));
-        if let Some(Marker { domain, root }) = found {
+        for Marker { domain, root } in found {
             tracing::warn!(%domain, "the last run ended while it handled this domain");
             let why = "the daemon ended while it handled the domain".to_owned();
             quarantine.0.record_crash(&domain, root, why);
         }
-        quarantine.0.clear_marker();
         quarantine
+    }
+
+    /// If the domain has crashed, waits until no other such domain is being processed.
+    pub(crate) async fn isolate_suspect(&self, domain: &DomainName) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.0.ledger().entries.get(domain)?;
+        Some(self.0.suspect.lock().await)
     }
 
     /// Writes the marker before a domain is processed. Fails if the domain is quarantined.
@@ -114,14 +128,14 @@ impl Quarantine {
                 why: entry.why.clone(),
             });
         }
-        let under_way = Attempt {
+        let attempt = Attempt {
             shared: self.0.clone(),
             domain: domain.clone(),
             root,
             is_open: true,
         };
-        self.0.write_marker(&under_way.domain, &under_way.root);
-        Ok(under_way)
+        self.0.mark(domain, Some(&attempt.root));
+        Ok(attempt)
     }
 
     /// The quarantined domains.
@@ -196,7 +210,7 @@ impl Attempt {
 
     fn close(&mut self) {
         if std::mem::take(&mut self.is_open) {
-            self.shared.clear_marker();
+            self.shared.mark(&self.domain, None);
         }
     }
 }
@@ -225,22 +239,18 @@ impl Shared {
         }
     }
 
-    /// Writes the marker in a single call, so that a dying process cannot leave a partial one.
-    fn write_marker(&self, domain: &DomainName, root: &str) {
-        let row = Marker {
-            domain: domain.clone(),
-            root: root.to_owned(),
+    /// Adds a domain to the marker, or without `root` removes it. One write covers all of the old content, so that a
+    /// dying process cannot leave a mixture.
+    fn mark(&self, domain: &DomainName, root: Option<&str>) {
+        let Some(file) = &self.marker else { return };
+        let mut active = lock(&self.active);
+        let width = active.values().map(String::len).sum();
+        match root {
+            Some(root) => active.insert(domain.clone(), format!("{}\n", json!({"domain": domain, "root": root}))),
+            None => active.remove(domain),
         };
-        let written = serde_json::to_vec(&row).map_err(io::Error::other);
-        let Some(file) = &self.marker else { return };
-        if let Err(error) = written.and_then(|bytes| file.write_all_at(&bytes, 0)) {
-            log_write_error(&self.directory.join(MARKER), &error);
-        }
-    }
-
-    fn clear_marker(&self) {
-        let Some(file) = &self.marker else { return };
-        if let Err(error) = file.set_len(0) {
+        let lines = String::from_iter(active.values().map(String::as_str));
+        if let Err(error) = file.write_all_at(format!("{lines:width$}").as_bytes(), 0) {
             log_write_error(&self.directory.join(MARKER), &error);
         }
     }
@@ -276,13 +286,17 @@ pub(crate) fn remove_files(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Parses a JSON file. Returns `None` if it is missing, empty, too large or malformed.
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
-    let is_fit = std::fs::metadata(path).is_ok_and(|file| (1..=FILE_MAX).contains(&file.len()));
-    let bytes = is_fit.then(|| std::fs::read(path)).and_then(Result::ok)?;
-    let read = serde_json::from_slice(&bytes);
-    read.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "ignoring this file"))
-        .ok()
+/// Parses a file of JSON values. It has none if it is missing, too large or malformed.
+fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Vec<T> {
+    let is_fit = std::fs::metadata(path).is_ok_and(|file| file.len() <= FILE_MAX);
+    let bytes = is_fit
+        .then(|| std::fs::read(path))
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let values = Result::from_iter(serde_json::Deserializer::from_slice(&bytes).into_iter());
+    values
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "ignoring this file"))
+        .unwrap_or_default()
 }
 
 /// Fuzz target: parses arbitrary bytes as a marker and as a ledger, and queries the ledger.
@@ -326,8 +340,4 @@ fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".to_owned())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

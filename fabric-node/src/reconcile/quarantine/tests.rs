@@ -41,6 +41,28 @@ fn advance_time(quarantine: &Quarantine, by: Duration) {
     quarantine.0.save_ledger(&ledger);
 }
 
+#[tokio::test]
+async fn of_concurrent_domains_only_the_one_that_crashes_again_is_quarantined() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [blue, finished] = ["blue", "finished"].map(|name| name.parse::<DomainName>().expect("a name"));
+    let first_run = Quarantine::open(directory.path());
+    let [ended, running @ ..] = [&finished, &blue, &red()].map(|domain| first_run.begin(domain, root("")));
+    drop(ended);
+    std::mem::forget(running);
+
+    let second_run = Quarantine::open(directory.path());
+    let alone = second_run.isolate_suspect(&red()).await;
+    assert!(alone.is_some() && second_run.isolate_suspect(&finished).await.is_none());
+    assert!(futures::FutureExt::now_or_never(second_run.isolate_suspect(&blue)).is_none());
+    std::mem::forget(second_run.begin(&red(), root("")));
+
+    let quarantined = Quarantine::open(directory.path()).list();
+    assert_eq!(
+        Vec::from_iter(quarantined.into_iter().map(|(domain, _)| domain)),
+        [red()]
+    );
+}
+
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
 #[test]
