@@ -10,7 +10,7 @@ source "$repo/deploy/lab/say.sh"
 source "$repo/deploy/lab/toolchain.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
-for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy encryption fleet instructions openstack bgp kubernetes; do
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy encryption fleet instructions openstack bgp kubernetes tenants; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -32,6 +32,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh fleet [OPTION…]        many tenants, many hosts, and etcd as the store; see fleet --help
        tests/bench.sh openstack [OPTION…]    the Neutron driver with large projects; see openstack --help
        tests/bench.sh bgp [OPTION…]          BGP gateways and EVPN against FRR; see bgp --help
+       tests/bench.sh tenants [OPTION…]      container starts and edits beside a large tenant; see tenants --help
        tests/bench.sh kubernetes [OPTION…]   changes and large clusters through fabric-kube; see kubernetes --help
 Prints medians and ratios of a raw veth, the kernel's bridge and vxlan device, and the fabric: one TCP flow (iperf3), TCP
 and UDP request-response (sockperf), 64-byte UDP packets received (sockperf). All are rates: more is better.
@@ -72,6 +73,7 @@ main() {
         fleet) shift && fleet "$@" ;;
         openstack) shift && openstack "$@" ;;
         bgp) shift && bgp "$@" ;;
+        tenants) shift && tenants "$@" ;;
         kubernetes) shift && kubernetes "$@" ;;
         *) overview "$@" ;;
     esac
