@@ -7,6 +7,7 @@ use overlay::forwarding::{Change, Forwarding};
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::domain::{DefaultPolicy, Encapsulation};
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::datapath::Datapath;
 use super::turns::Access;
@@ -40,14 +41,17 @@ impl SharedDatapath {
         self.0.lock().await
     }
 
-    /// See [`Datapath::apply`].
-    pub async fn apply(&self, wanted: &Forwarding) -> Result<Applied, Error> {
-        update(&self.0, wanted, None).await
+    /// See [`Datapath::apply`]. `wanted` must be compiled from records that were read after `read_at`.
+    ///
+    /// Returns [`Error::Whole`] if it would take a VNI or an external address from a domain that was updated since then,
+    /// and so may be the new owner.
+    pub async fn apply(&self, wanted: &Forwarding, read_at: Instant) -> Result<Applied, Error> {
+        update(&self.0, wanted, None, read_at).await
     }
 
-    /// See [`Datapath::apply_change`].
-    pub async fn apply_change(&self, change: &Change) -> Result<Applied, Error> {
-        apply_change(&self.0, change).await
+    /// See [`Datapath::apply_change`], and [`Self::apply`] for `read_at`.
+    pub async fn apply_change(&self, change: &Change, read_at: Instant) -> Result<Applied, Error> {
+        apply_change(&self.0, change, read_at).await
     }
 
     /// See [`Datapath::remove`].
@@ -64,14 +68,14 @@ impl Datapath {
     /// or routes does not fit, the domain keeps its previous tables, apart from the removals. If its policy has changed
     /// meanwhile, all its traffic is denied.
     pub async fn apply(&mut self, wanted: &Forwarding) -> Result<Applied, Error> {
-        update(&Mutex::new(self), wanted, None).await
+        update(&Mutex::new(self), wanted, None, Instant::now()).await
     }
 
     /// Like [`Datapath::apply`], but incremental: updates only the FDB entries, ports and rules that `change` covers.
     /// Returns [`Error::Whole`] if the change affects more, or if the domain has not been applied yet. After any error,
     /// apply the whole domain.
     pub async fn apply_change(&mut self, change: &Change) -> Result<Applied, Error> {
-        apply_change(&Mutex::new(self), change).await
+        apply_change(&Mutex::new(self), change, Instant::now()).await
     }
 
     /// Removes a domain from this host. It must be cheap if nothing is installed, because any node can publish records
@@ -81,11 +85,11 @@ impl Datapath {
     }
 }
 
-async fn apply_change(datapath: &Mutex<impl Access>, change: &Change) -> Result<Applied, Error> {
+async fn apply_change(datapath: &Mutex<impl Access>, change: &Change, read_at: Instant) -> Result<Applied, Error> {
     // If the domain has no network on this host, the change already holds its complete desired state.
     match change.forwarding.networks.is_empty() {
         true => clear(datapath, &change.forwarding).await,
-        false => update(datapath, &change.forwarding, Some(change)).await,
+        false => update(datapath, &change.forwarding, Some(change), read_at).await,
     }
 }
 
@@ -94,7 +98,7 @@ async fn clear(datapath: &Mutex<impl Access>, wanted: &Forwarding) -> Result<App
     if !datapath.lock().await.borrow().may_have(&wanted.domain) {
         return Ok(Applied::default());
     }
-    update(datapath, wanted, None).await
+    update(datapath, wanted, None, Instant::now()).await
 }
 
 fn nothing(domain: &DomainName) -> Forwarding {

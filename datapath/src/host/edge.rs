@@ -46,6 +46,21 @@ impl Datapath {
         let Some(mut edge) = self.edges.domains.get(domain).cloned() else {
             return Ok(());
         };
+        // An address or VNI has gone to another domain. This domain's own update is due, and brings the health along.
+        let installed = self.state.installed.tables();
+        let addresses = edge
+            .tables
+            .externals
+            .keys()
+            .filter_map(|prefix| Some(installed.externals.get(prefix)?.domain));
+        let vnis = edge
+            .tables
+            .gateways
+            .keys()
+            .filter_map(|vni| Some(installed.segments.get(vni)?.domain));
+        if addresses.chain(vnis).any(|owner| owner != edge.local.ids.domain) {
+            return Ok(());
+        }
         if edge.local.edge.health != health {
             let mut local = edge.local.clone();
             local.edge.health = health;

@@ -5,12 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use tokio::time::Instant;
+
 use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
 
 /// By the domain's local ID.
 #[derive(Debug, Default)]
-pub(super) struct Reservations(BTreeMap<u32, Reservation>);
+pub(super) struct Reservations {
+    held: BTreeMap<u32, Reservation>,
+    /// When the domain's latest update began.
+    began: BTreeMap<u32, Instant>,
+}
 
 /// Keeps a reservation alive.
 pub(super) type Lease = Arc<()>;
@@ -39,7 +45,7 @@ impl Reservations {
             .filter(|(_, segment)| segment.domain == ids.domain);
         vnis.extend(segments.map(|(vni, _)| *vni));
         if self
-            .0
+            .held
             .iter()
             .any(|(domain, other)| *domain == ids.domain || !other.vnis.is_disjoint(&vnis))
         {
@@ -54,30 +60,35 @@ impl Reservations {
             vnis,
             ..Reservation::default()
         };
+        self.began.insert(ids.domain, Instant::now());
         Some(lease)
     }
 
+    pub(super) fn has_begun_since(&self, domain: u32, time: Instant) -> bool {
+        self.began.get(&domain).is_some_and(|began| *began > time)
+    }
+
     pub(super) fn of(&mut self, domain: u32) -> &mut Reservation {
-        self.0.entry(domain).or_default()
+        self.held.entry(domain).or_default()
     }
 
     pub(super) fn end(&mut self, domain: u32) -> Reservation {
-        self.0.remove(&domain).unwrap_or_default()
+        self.held.remove(&domain).unwrap_or_default()
     }
 
     pub(super) fn others(&self, domain: u32) -> impl Iterator<Item = &Reservation> {
-        self.0
+        self.held
             .iter()
             .filter_map(move |(id, other)| (*id != domain).then_some(other))
     }
 
     /// Whether some domain's tables are half written.
     pub(super) fn is_any_writing(&self) -> bool {
-        self.0.values().any(|reservation| reservation.writing.is_some())
+        self.held.values().any(|reservation| reservation.writing.is_some())
     }
 
     pub(super) fn tunnels(&self) -> impl Iterator<Item = u32> {
-        self.0
+        self.held
             .values()
             .flat_map(|reservation| reservation.tunnels.iter().copied())
     }
@@ -85,14 +96,14 @@ impl Reservations {
     /// The IDs of the domains, and of their old and new endpoints.
     pub(super) fn local_ids(&self) -> impl Iterator<Item = u32> {
         let endpoints = self
-            .0
+            .held
             .values()
             .flat_map(|held| held.endpoints.iter().chain(held.interfaces.values()));
-        endpoints.chain(self.0.keys()).copied()
+        endpoints.chain(self.held.keys()).copied()
     }
 
     pub(super) fn mark_read_back(&mut self) {
-        self.0
+        self.held
             .values_mut()
             .for_each(|reservation| reservation.saw_read_back = true);
     }
@@ -100,7 +111,7 @@ impl Reservations {
     /// Forgets the updates that failed or were cancelled. Returns whether one has left its tables half written.
     pub(super) fn remove_ended(&mut self) -> bool {
         let ended = self
-            .0
+            .held
             .extract_if(.., |_, reservation| reservation.lease.strong_count() == 0);
         ended.filter(|(_, reservation)| reservation.writing.is_some()).count() > 0
     }

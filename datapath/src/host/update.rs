@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use overlay::forwarding::{Change, Forwarding};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::apply::Applied;
@@ -28,6 +29,8 @@ use crate::table::registry::{Operation, Tables};
 
 struct Update<'a, D> {
     turns: Turns<'a, D>,
+    /// The desired state is at least as recent as this.
+    read_at: Instant,
     operations: usize,
     /// The first error that must not block the rest. A full map of load balancers must not block a policy change.
     deferred: Option<Error>,
@@ -37,9 +40,11 @@ pub(super) async fn update(
     datapath: &Mutex<impl Access>,
     wanted: &Forwarding,
     change: Option<&Change>,
+    read_at: Instant,
 ) -> Result<Applied, Error> {
     let mut update = Update {
         turns: Turns::new(datapath),
+        read_at,
         operations: 0,
         deferred: None,
     };
@@ -68,7 +73,7 @@ pub(super) async fn update(
             ..whole
         })
         .await?;
-    update.write_edge(wanted, &edge).await;
+    update.write_edge(wanted, &edge).await?;
     update.write_tables(whole, &mut plan).await?;
     update.clean_up(whole, &plan, &ports, local).await?;
     ports.await_carriers(&mut update.turns).await;
@@ -89,10 +94,12 @@ impl<D: Access> Update<'_, D> {
             datapath.recover()?;
             datapath.refresh_links().await?;
             let ids = datapath.assign_names(&wanted.domain, wanted.ports.keys())?;
-            match datapath
-                .reservations
-                .begin(&ids, plan::vnis(wanted), datapath.state.installed.tables())
-            {
+            let (vnis, installed) = (plan::vnis(wanted), datapath.state.installed.tables());
+            let owners = vnis.iter().filter_map(|vni| Some(installed.segments.get(vni)?.domain));
+            if is_overtaken(datapath, ids.domain, self.read_at, owners) {
+                return Err(needs_whole(wanted));
+            }
+            match datapath.reservations.begin(&ids, vnis, installed) {
                 Some(lease) => return Ok((ids, lease)),
                 None => self.turns.pause().await,
             }
@@ -137,7 +144,7 @@ impl<D: Access> Update<'_, D> {
         }
     }
 
-    async fn write_edge(&mut self, wanted: &Forwarding, edge: &Arc<LoweredEdge>) {
+    async fn write_edge(&mut self, wanted: &Forwarding, edge: &Arc<LoweredEdge>) -> Result<(), Error> {
         let state = &self.turns.current().await.state;
         for pool in state.maps.pools_to_stage(edge, &state.installed) {
             // `apply_edge` tries again, and reports the error.
@@ -145,8 +152,16 @@ impl<D: Access> Update<'_, D> {
                 break;
             }
         }
-        let written = self.turns.next().await.apply_edge(&wanted.domain, edge).await;
+        let datapath = self.turns.next().await;
+        let installed = &datapath.state.installed.tables().externals;
+        let prefixes = edge.tables.externals.keys();
+        let owners = prefixes.filter_map(|prefix| Some(installed.get(prefix)?.domain));
+        if is_overtaken(datapath, edge.local.ids.domain, self.read_at, owners) {
+            return Err(needs_whole(wanted));
+        }
+        let written = datapath.apply_edge(&wanted.domain, edge).await;
         self.operations += self.defer(written);
+        Ok(())
     }
 
     async fn write_tables(&mut self, target: Target<'_>, plan: &mut Plan) -> Result<(), Error> {
@@ -261,6 +276,11 @@ impl<D: Access> Update<'_, D> {
             .map_err(|error| self.deferred.get_or_insert(error))
             .unwrap_or_default()
     }
+}
+
+/// Whether another domain among the `owners` of the wanted entries may have been compiled from newer records.
+fn is_overtaken(datapath: &Datapath, domain: u32, read_at: Instant, mut owners: impl Iterator<Item = u32>) -> bool {
+    owners.any(|owner| owner != domain && datapath.reservations.has_begun_since(owner, read_at))
 }
 
 /// An empty change requests a check of all ports.

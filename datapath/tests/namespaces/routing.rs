@@ -53,7 +53,7 @@ fn routed(near: &[&Workload], far: &[&Workload], host: &Host, others: &[&Host]) 
     wanted
 }
 
-fn add_router(wanted: &mut Forwarding) {
+pub(crate) fn add_router(wanted: &mut Forwarding) {
     let gateways = |far| -> [IpAddr; 2] {
         let third = if far { 1 } else { 0 };
         let v6 = Ipv6Addr::new(0xfd00 + u16::from(third), 0, 0, 0, 0, 0, 0, 0xfe);

@@ -4,14 +4,19 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
-use datapath::{Datapath, PortState, SharedDatapath};
+use datapath::{Datapath, Error, PortState, SharedDatapath};
 use datapath_common::step::Binding;
+use overlay::forwarding::backends::Health;
 use overlay::forwarding::chain::{Step, StepAction};
-use overlay::forwarding::{Action, Direction, Forwarding, Protocol};
+use overlay::forwarding::edge::Gateway;
+use overlay::forwarding::{Action, Direction, Forwarding, Location, Protocol};
+use overlay::object::Spec;
 use tokio::sync::MutexGuard;
+use tokio::time::Instant;
 
 use crate::lab::{Host, host_and_idle_peer};
 use crate::rig::namespace::Namespace;
+use crate::routing::add_router;
 use crate::scale::domain_with_stations;
 use crate::wanted::{Workload, domain, label, rule};
 
@@ -66,14 +71,18 @@ fn a_large_update_lets_others_pass_and_keeps_what_it_needs() {
         let bindings = Map::HashMap(MapData::from_pin(pin).expect("a pinned map"));
         let bindings = HashMap::<_, u32, Binding>::try_from(bindings).expect("a hash map");
         let is_done = Cell::new(false);
-        let apply_red = async || is_done.set(shared.apply(&red).await.is_ok());
+        let apply_red = async || is_done.set(shared.apply(&red, Instant::now()).await.is_ok());
         tokio::join!(apply_red(), async {
             // The chain is bound in the turn of the first slice. The periodic clean-up is due once a second.
             let mut datapath = turn_when(&shared, |_| bindings.keys().count() > 0).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
             datapath.handle_events().await;
             drop(datapath);
-            let ports = shared.apply(&same_interface).await.expect("it fits").ports;
+            let ports = shared
+                .apply(&same_interface, Instant::now())
+                .await
+                .expect("it fits")
+                .ports;
             assert!(!is_done.get(), "the small domain has waited for the large one");
             assert!(
                 matches!(&ports[&label("vm")], PortState::Waiting(why) if why.contains("red/web")),
@@ -83,7 +92,7 @@ fn a_large_update_lets_others_pass_and_keeps_what_it_needs() {
         assert!(is_done.take());
         assert_eq!(bindings.keys().count(), 1, "the port bypasses its chain");
         assert_eq!(
-            shared.apply(&red).await.expect("it fits").operations,
+            shared.apply(&red, Instant::now()).await.expect("it fits").operations,
             0,
             "sets or tunnels were lost"
         );
@@ -91,7 +100,7 @@ fn a_large_update_lets_others_pass_and_keeps_what_it_needs() {
         shared.remove(&red.domain).await.expect("it is removed");
         tokio::join!(apply_red(), async {
             drop(turn_when(&shared, |datapath| datapath.domain_ids(&red.domain).is_some()).await);
-            shared.apply(&same_vni).await.expect("it fits");
+            shared.apply(&same_vni, Instant::now()).await.expect("it fits");
         });
         assert!(is_done.get());
         let installed = shared.lock().await.domains();
@@ -107,4 +116,59 @@ fn a_large_update_lets_others_pass_and_keeps_what_it_needs() {
         .join()
         .expect("no panic")
         .expect("no deadlock");
+}
+
+#[test]
+fn an_outdated_update_takes_nothing_from_the_new_owner() {
+    let (mut host, _peer) = host_and_idle_peer(true, false);
+    host.kill();
+    let with_address = |name, vni| {
+        let mut wanted = domain(name, vni, &[], &host, &[]);
+        add_router(&mut wanted);
+        let text = "{kind: Gateway, domain: any, name: out, spec: {router: core, mode: nat, nodes: [here], \
+                    interface: lo, nextHops: [203.0.113.254], snatAddresses: [203.0.113.1]}}";
+        let Spec::Gateway(spec) = overlay::manifest::parse("test", text)
+            .expect("a manifest")
+            .remove(0)
+            .object
+            .spec
+        else {
+            unreachable!()
+        };
+        let gateway = Gateway {
+            spec,
+            nodes: vec![Some(Location::Here)],
+            networks: wanted.networks.keys().cloned().collect(),
+        };
+        wanted.edge.gateways.insert(label("out"), gateway);
+        wanted
+    };
+    let rivals = [
+        ["red", "blue"].map(|name| domain(name, 100, &[], &host, &[])),
+        [with_address("green", 200), with_address("yellow", 300)],
+    ];
+    let config = host.config();
+    let test = async move || {
+        let shared = SharedDatapath::new(Datapath::open(config).await.expect("it opens"));
+        for [former, owner] in rivals {
+            let before_handover = Instant::now();
+            shared.apply(&owner, Instant::now()).await.expect("it fits");
+            let late = shared.apply(&former, before_handover).await;
+            assert!(matches!(late, Err(Error::Whole(_))), "{late:?}");
+            let repairs = async || shared.apply(&owner, Instant::now()).await.expect("it fits").operations;
+            assert_eq!(repairs().await, 0);
+            shared
+                .apply(&former, Instant::now())
+                .await
+                .expect("a current update takes it back");
+            assert_ne!(repairs().await, 0);
+            shared
+                .lock()
+                .await
+                .set_health(&former.domain, Health::default())
+                .expect("it is ignored");
+            assert_eq!(repairs().await, 0);
+        }
+    };
+    host.namespace.thread(test).join().expect("no panic");
 }

@@ -140,7 +140,7 @@ impl Pass<'_> {
 
     async fn compile_and_apply(&mut self) -> Result<(Desired, Ports), ApplyError> {
         let Self { host, domain, .. } = *self;
-        let basis = self.state.basis.take();
+        let (basis, read_at) = (self.state.basis.take(), Instant::now());
         let mut desired = match self.attempt.catch_panic(|| self.compiler.compile_changes(basis?))? {
             Some(desired) => desired,
             None => {
@@ -156,13 +156,13 @@ impl Pass<'_> {
         let mut ports = Ports::new();
         // With nothing installed, as after a reboot, the readable objects are applied once.
         if is_decodable.is_ok() || !host.datapath.lock().await.domains().contains(domain) {
-            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.apply(&mut desired.update)).await;
+            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.apply(&mut desired.update, read_at)).await;
             ports = applied.map_err(|_| ApplyError::Timeout)??;
         }
         is_decodable.map(|()| (desired, ports))
     }
 
-    async fn apply(&mut self, update: &mut Update) -> Result<Ports, datapath::Error> {
+    async fn apply(&mut self, update: &mut Update, read_at: Instant) -> Result<Ports, datapath::Error> {
         let Self { host, domain, .. } = *self;
         let is_encrypted = update.forwarding().is_some_and(|wanted| !wanted.encryption.is_none());
         if is_encrypted != self.state.is_encrypted {
@@ -181,8 +181,8 @@ impl Pass<'_> {
         host.paths.set(domain, &wanted.hosts, wanted.encryption);
         let begun = Instant::now();
         let applied = match &*update {
-            Update::Change(change) => host.datapath.apply_change(change).await?,
-            _ => host.datapath.apply(wanted).await?,
+            Update::Change(change) => host.datapath.apply_change(change, read_at).await?,
+            _ => host.datapath.apply(wanted, read_at).await?,
         };
         self.publish(update, &applied.ports).await;
         host.metrics.record_apply(begun.elapsed(), applied.operations);
