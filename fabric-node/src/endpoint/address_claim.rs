@@ -30,6 +30,9 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of candidate addresses to try in one subnet before failing.
 const CANDIDATES_MAX: usize = 64;
 
+/// How often an endpoint may lose a claimed address to a concurrent write.
+const ATTEMPTS_MAX: usize = 3;
+
 /// Waits until a quorum of anchors is reachable, if the endpoint needs a new address. Claiming one from unreachable
 /// anchors would be slow.
 pub(super) async fn wait_for_quorum(local: &LocalEndpoints, view: &View, name: &Label) -> Result<(), ApiError> {
@@ -101,16 +104,39 @@ pub(super) async fn claim_addresses(
     name: &Label,
     before: PreviousAddresses<'_>,
 ) -> Result<(Vec<FactWrite>, Vec<Guard>), ApiError> {
-    let (mut writes, mut guards) = (Vec::new(), Vec::new());
-    for subnet in view.subnets_without_address(name) {
-        let (claim, guard) = claim_in_subnet(local, view, name, subnet, before).await?;
-        guards.push(guard);
-        writes.push(FactWrite {
-            key: claim.key(),
-            body: Some(claim.encode()?),
-        });
+    for _ in 0..ATTEMPTS_MAX {
+        let (mut writes, mut guards, mut claimed) = (Vec::new(), Vec::new(), Vec::new());
+        for subnet in view.subnets_without_address(name) {
+            let (claim, guard) = claim_in_subnet(local, view, name, subnet, before).await?;
+            guards.push(guard);
+            claimed.push((subnet, claim.address));
+            writes.push(FactWrite {
+                key: claim.key(),
+                body: Some(claim.encode()?),
+            });
+        }
+        if !claimed
+            .into_iter()
+            .any(|(subnet, address)| is_used(local, view, name, subnet, address))
+        {
+            return Ok((writes, guards));
+        }
     }
-    Ok((writes, guards))
+    let message = format!("{}/{name}: other objects took the addresses chosen for it", view.domain);
+    Err(ApiError::try_again(message))
+}
+
+/// Whether an object that was written while the anchors answered uses the address.
+fn is_used(local: &LocalEndpoints, view: &View, name: &Label, subnet: Ipv4Net, address: IpAddr) -> bool {
+    let selection = Selection {
+        endpoints: std::slice::from_ref(name),
+        allocates_in: Some(&view.endpoints[name].spec.network),
+    };
+    let is_used = local.views.with_excerpt(&view.domain, selection, |excerpt| {
+        let best = excerpt.candidates(name, subnet, &[address]).next();
+        excerpt.view.subnets_without_address(name).contains(&subnet) && best.map(IpAddr::V4) != Some(address)
+    });
+    is_used.unwrap_or(false)
 }
 
 /// The addresses to try, the best first. There are enough for concurrent attaches to skip each other's.

@@ -27,6 +27,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("cni_status_reports_a_full_subnet", full_subnet),
         step("concurrent_containers_get_different_addresses", concurrent),
         step("an_attach_that_waits_for_the_anchors_delays_no_other_write", slow_claim),
+        step(
+            "an_address_that_is_assigned_during_an_attach_is_not_allocated",
+            taken_meanwhile,
+        ),
         step("netavark_plugin_connects_and_names_a_container", netavark),
     ]
 }
@@ -133,6 +137,34 @@ fn slow_claim(lab: &Lab) -> Result<()> {
         drop(anchors);
         // If the deletions had waited for it, it would have failed by now.
         adding.join().expect("no panic").map(drop)
+    })
+}
+
+fn taken_meanwhile(lab: &Lab) -> Result<()> {
+    let tenant = Tenant::create(
+        lab,
+        "rival",
+        "allow",
+        &[object("Network", "lan", "subnets: [10.1.0.0/29]")],
+    )?;
+    let plugin = Plugin::new(tenant, "fab1");
+    let container = plugin.container("one")?;
+    let all = "network: lan, addresses: [10.1.0.2, 10.1.0.3, 10.1.0.4, 10.1.0.5, 10.1.0.6]";
+    let mut manifest = tempfile::NamedTempFile::new()?;
+    write!(
+        manifest,
+        "{{kind: Endpoint, domain: rival, name: fixed, spec: {{{all}}}}}"
+    )?;
+    thread::scope(|scope| {
+        let anchors = [Stopped::daemon(lab, "fab2")?, Stopped::daemon(lab, "fab3")?];
+        let adding = scope.spawn(|| plugin.call("ADD", Some(&container.name)));
+        has_containers(tenant, &[&container])?;
+        tenant.ctl("fab1", &format!("apply -f {}", manifest.path().display()))?;
+        drop(anchors);
+        contains(
+            &format!("{:?}", adding.join().expect("no panic")),
+            &["no address of 10.1.0.0/29 is free"],
+        )
     })
 }
 
