@@ -46,6 +46,10 @@ pub(crate) fn measure(lab: &Lab, rounds: usize, connections: usize) -> Result<()
     client
         .netns
         .ip("neighbour replace 10.1.0.11 lladdr 02:00:00:00:01:0b dev eth0")?;
+    // Sockets in TIME_WAIT would use up the ports of the next round.
+    for guest in [&server, &client] {
+        sysctl(&guest.netns.name, "ipv4/tcp_max_tw_buckets", "0")?;
+    }
     let mut lost = 0;
     for hosts in [["fab2", "fab3"], ["fab3", "fab2"]].into_iter().cycle().take(rounds) {
         lost += round(&server, &client, hosts, connections)?;
