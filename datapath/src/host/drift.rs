@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use super::datapath::Datapath;
 use crate::bpf::load;
+use crate::diff::diff;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::table::registry::Tables;
@@ -21,6 +22,8 @@ const VERIFY_TICKS: u32 = 60;
 pub(crate) struct DriftCheck {
     /// The periodic checks since the last verification.
     pub(super) ticks: u32,
+    /// The maps were read back, and may have entries that nothing refers to.
+    may_have_orphans: bool,
     reading: Option<JoinHandle<Result<Tables, Error>>>,
 }
 
@@ -62,8 +65,29 @@ impl Datapath {
             self.reservations.mark_read_back();
             self.find_functions()?;
             self.state.needs_read_back = false;
+            self.refresh.verify.may_have_orphans = true;
         }
         Ok(())
+    }
+
+    /// Removes what failed or cancelled updates have written in vain. That of running updates looks the same.
+    pub(super) fn remove_abandoned(&mut self) -> Result<(), Error> {
+        if !self.reservations.is_empty() {
+            return Ok(());
+        }
+        if self.refresh.verify.may_have_orphans {
+            self.remove_orphans()?;
+        }
+        self.state.maps.remove_staged_pools(&self.state.installed)
+    }
+
+    /// Returns the number of operations.
+    pub(super) fn remove_orphans(&mut self) -> Result<usize, Error> {
+        let removals = diff(&self.state.installed.tables().orphans(), &Tables::default());
+        self.state.apply(&removals)?;
+        // Removing routes can orphan their next hops.
+        self.refresh.verify.may_have_orphans = !removals.is_empty();
+        Ok(removals.len())
     }
 
     /// Called on every periodic check. The tables are read on another thread, and again here only if they seem to differ.

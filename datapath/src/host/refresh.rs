@@ -193,6 +193,7 @@ impl Datapath {
                 !self.monitors.self_tests.status().problems.is_empty(),
             )?;
             self.steps.collect(&self.state, self.reservations.local_ids())?;
+            self.remove_abandoned()?;
             if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
                 happened |= ROUTES;
                 if let Err(error) = port::host::repair(&self.netlink, &mut self.ports.host_port).await {

@@ -82,6 +82,10 @@ impl Reservations {
             .filter_map(move |(id, other)| (*id != domain).then_some(other))
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
     /// Whether some domain's tables are half written.
     pub(super) fn is_any_writing(&self) -> bool {
         self.held.values().any(|reservation| reservation.writing.is_some())

@@ -18,14 +18,13 @@ use super::reservations::Lease;
 use super::turns::{Access, Turns};
 use super::zones::{self, Phase, ZoneChange};
 use crate::bpf::maps::write::SlicedWrite;
-use crate::diff::diff;
 use crate::diff::plan::{self, Plan, Stations, Target};
 use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::Tunnels;
 use crate::lower::edge::{LocalEdge, LoweredEdge};
 use crate::table::ids::DomainIds;
-use crate::table::registry::{Operation, Tables};
+use crate::table::registry::Operation;
 
 struct Update<'a, D> {
     turns: Turns<'a, D>,
@@ -122,9 +121,7 @@ impl<D: Access> Update<'_, D> {
             let datapath = self.turns.current().await;
             // The sets that another update is writing would look like orphans.
             if target.change.is_none() && datapath.reservations.others(target.ids.domain).next().is_none() {
-                let removals = diff(&datapath.state.installed.tables().orphans(), &Tables::default());
-                datapath.state.apply(&removals)?;
-                self.operations += removals.len();
+                self.operations += datapath.remove_orphans()?;
             }
             let before = target.snapshot(&datapath.state.installed);
             let set_ids = datapath.state.set_ids.clone();

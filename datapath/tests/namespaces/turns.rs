@@ -6,6 +6,7 @@ use std::time::Duration;
 use aya::maps::{HashMap, Map, MapData};
 use datapath::{Datapath, Error, PortState, SharedDatapath};
 use datapath_common::step::Binding;
+use datapath_common::{IndexedRule, RuleKey};
 use overlay::forwarding::backends::Health;
 use overlay::forwarding::chain::{Step, StepAction};
 use overlay::forwarding::edge::Gateway;
@@ -116,6 +117,33 @@ fn a_large_update_lets_others_pass_and_keeps_what_it_needs() {
         .join()
         .expect("no panic")
         .expect("no deadlock");
+}
+
+#[test]
+fn a_cancelled_update_leaves_no_unused_rules() {
+    let (mut host, peer) = host_and_idle_peer(true, false);
+    host.kill();
+    let (red, config) = (large(&host, &peer), host.config());
+    let pin = host.pins().join(host.maps_folder()).join("RULES");
+    let test = async move || {
+        let shared = SharedDatapath::new(Datapath::open(config).await.expect("it opens"));
+        let has_rules = || {
+            let rules = Map::HashMap(MapData::from_pin(&pin).expect("a pinned map"));
+            let rules = HashMap::<_, RuleKey, IndexedRule>::try_from(rules).expect("a hash map");
+            rules.keys().next().is_some()
+        };
+        let mut datapath = tokio::select! {
+            applied = shared.apply(&red, Instant::now()) => panic!("it was not cancelled: {applied:?}"),
+            datapath = turn_when(&shared, |_| has_rules()) => datapath,
+        };
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while has_rules() {
+            assert!(Instant::now() < deadline, "the rules stay");
+            datapath.events_pending().await;
+            datapath.handle_events().await;
+        }
+    };
+    host.namespace.thread(test).join().expect("no panic");
 }
 
 #[test]

@@ -33,6 +33,16 @@ impl Maps {
         Ok(())
     }
 
+    /// Removes the pools that were staged in vain. No update may be in progress.
+    pub(crate) fn remove_staged_pools(&mut self, installed: &Installed) -> Result<(), Error> {
+        let used = LazyCell::new(|| installed.tables().pools());
+        let unused = self.staged_pools.iter().copied().filter(|id| !used.contains(id));
+        let keys = Vec::from_iter(unused.flat_map(maglev::keys));
+        self.pools.remove(&keys).map_err(|stopped| stopped.error)?;
+        self.staged_pools.clear();
+        Ok(())
+    }
+
     fn pool_capacity(&self) -> usize {
         self.pools.capacity / maglev::keys(0).count()
     }
