@@ -44,7 +44,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// The sum of the samples that contain all these texts.
-fn metric(lab: &Lab, host: &str, texts: &[&str]) -> Result<u64> {
+pub(crate) fn metric(lab: &Lab, host: &str, texts: &[&str]) -> Result<u64> {
     let page = api::get(&lab.host_folder(host).join("api.sock"), "/metrics", DEADLINE)?;
     let samples = page
         .lines()

@@ -11,7 +11,6 @@ use crate::lab::host_and_idle_peer;
 use crate::rig::namespace::eventually;
 use crate::wanted::label;
 
-/// A host exports by port alone, so an import may include outdated records of other domains.
 /// For red/web, which has 10.0.0.1.
 fn importer(datapath: &mut datapath::Datapath) -> datapath::Importer {
     let prefixes = ["10.0.0.1/32".parse().expect("a prefix")];
@@ -47,6 +46,63 @@ fn connections_of_an_earlier_stay_give_way_to_imported_ones() {
     );
 }
 
+#[test]
+fn precopy_leaves_active_connections_to_the_cutover() {
+    use State::{Closed, Established, Opening};
+    let (host, _) = host_and_idle_peer(true, false);
+    host.with(|datapath| {
+        let exporter = |datapath: &datapath::Datapath| datapath.exporter(Some(&label("red")));
+        let since = datapath.conntrack_clock().unwrap();
+        let all = [IpNet::V4(Default::default())];
+        let mut round = |only_idle, is_incremental, connections: &[(u32, State, u32)]| {
+            let mut importer = importer(datapath);
+            (importer.only_idle, importer.is_incremental) = (only_idle, is_incremental);
+            let connections = connections.iter().map(|&(ports, state, idle)| TrackedConnection {
+                tuple: ([10, 0, 0, 1].into(), [10, 0, 0, 2].into(), 6, ports),
+                state: state as u32,
+                idle,
+            });
+            importer.connections(&Vec::from_iter(connections)).unwrap();
+            importer.remove_leftovers().unwrap();
+            let found = exporter(datapath).connections(&all).unwrap();
+            let mut found = Vec::from_iter(
+                found
+                    .iter()
+                    .map(|entry| (entry.tuple.3, State::from_number(entry.state).unwrap())),
+            );
+            found.sort_unstable();
+            found
+        };
+        // Of an earlier stay, 1 has ended and 2 goes on with a local peer.
+        round(false, false, &[(1, Established, 900), (2, Established, 900)]);
+        let first = [
+            (2, Opening, 0),
+            (3, Established, 600),
+            (4, Established, 60),
+            (5, Established, 1),
+        ];
+        assert_eq!(
+            round(true, false, &first),
+            [(2, Established), (3, Established), (4, Established)]
+        );
+        assert_eq!(
+            round(false, true, &[(4, Closed, 0), (5, Established, 0)]),
+            [(2, Established), (3, Established), (4, Closed), (5, Established)]
+        );
+        assert_eq!(
+            exporter(datapath).connections_since(&all, Some(since)).unwrap().len(),
+            2
+        );
+        assert_eq!(datapath.reader().connections_by_domain().unwrap()[&label("red")], 3);
+        for (local, left) in [("10.0.0.2/32", 3), ("10.0.0.3/32", 0)] {
+            importer(datapath).discard(&[local.parse().unwrap()]).unwrap();
+            let counted = datapath.reader().connections_by_domain().unwrap();
+            assert_eq!(counted.values().sum::<u64>(), left);
+        }
+    });
+}
+
+/// A host exports by port alone, so an import may include outdated records of other domains.
 #[test]
 fn import_keeps_the_newest_time_wait_record() {
     let (host, _) = host_and_idle_peer(true, false);

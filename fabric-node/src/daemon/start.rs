@@ -25,7 +25,7 @@ use crate::config::{Config, Etcd};
 use crate::context::Context;
 use crate::discovery;
 use crate::endpoint::local::LocalEndpoints;
-use crate::endpoint::{address_release, bound};
+use crate::endpoint::{address_release, bound, precopy};
 use crate::etcd_store::EtcdStore;
 use crate::function::fetch;
 use crate::gateway;
@@ -266,6 +266,7 @@ impl Startup<'_> {
                 context: context.clone(),
                 writes,
                 quarantine: quarantine.clone(),
+                precopies: Default::default(),
             }),
             agent: agent.into(),
             views: views.clone(),
@@ -295,6 +296,7 @@ impl Startup<'_> {
         }
         let endpoints = &node.endpoints;
         tasks.spawn_graceful("address release", |stop| address_release::run(endpoints.clone(), stop));
+        tasks.spawn("connection pre-copy", precopy::run(endpoints.clone()));
         let (hold, held) = gateway::held::channel(sender.clone());
         tasks.spawn("DHCP and DNS", services::run(endpoints.clone(), punts, sender, hold));
         tasks.spawn("the gateway task", gateway::run(endpoints.clone(), monitor, nat, held));

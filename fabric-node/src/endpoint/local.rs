@@ -5,6 +5,7 @@ use std::sync::Arc;
 use membership::service::Membership;
 use overlay::view::workload::SINCE;
 
+use super::precopy::Precopies;
 use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
@@ -20,6 +21,7 @@ pub(crate) struct LocalEndpoints {
     /// Held from validating a change until the change is written, so that nothing intervenes.
     pub(crate) writes: Arc<WriteLock>,
     pub(crate) quarantine: Quarantine,
+    pub(crate) precopies: Precopies,
 }
 
 impl LocalEndpoints {

@@ -14,5 +14,6 @@ mod link_events;
 pub(crate) mod local;
 pub(crate) mod moves;
 mod placement;
+pub(crate) mod precopy;
 pub(crate) mod standby;
 pub(crate) mod tunnel_claims;

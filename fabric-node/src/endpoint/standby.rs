@@ -67,6 +67,7 @@ pub(super) async fn prepare(
         .await?;
         return Err(error);
     }
+    local.precopies.start(domain, name);
     attach::describe_port(local, &view, name, interface)
 }
 

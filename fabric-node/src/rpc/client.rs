@@ -92,6 +92,10 @@ impl<'a> Client<'a> {
         T::page_of(self.call(T::request(filter.clone(), after)).await?).ok_or(RpcError::UnexpectedReply)
     }
 
+    pub(crate) async fn conntrack_clock(self) -> Result<Option<u32>, RpcError> {
+        call!(self, Request::ConntrackClock => ConntrackClock)
+    }
+
     pub(crate) async fn gateways(self) -> Result<Vec<Report>, RpcError> {
         call!(self, Request::Gateways => Gateways)
     }

@@ -11,7 +11,7 @@ pub(crate) use self::client::{Client, observe};
 pub(crate) use self::confirm::confirm;
 pub(crate) use self::pages::Exports;
 pub(crate) use self::server::serve;
-pub(crate) use self::transfer::{Addresses, Transferable};
+pub(crate) use self::transfer::{Addresses, ConnectionFilter, Transferable};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::wire::fuzz_decode;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::time::Instant;
 
 use super::pages::Exports;
-use super::transfer::{Addresses, Transferable};
+use super::transfer::{Addresses, ConnectionFilter, Transferable};
 use super::wire::{self, Request, Response};
 use crate::api::types::error::ApiError;
 use crate::context::Context;
@@ -41,6 +41,14 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         let export = reconcile.export(None, |exporter| exporter.closed(&blocks));
         exports.page(blocks.clone(), after, export).await.map(Response::Closed)
     };
+    let connections = |addresses: Addresses, since, after| async move {
+        let Addresses { domain, prefixes } = addresses.clone();
+        let export = reconcile.export(Some(&domain), |exporter| exporter.connections_since(&prefixes, since));
+        exports
+            .page(ConnectionFilter { addresses, since }, after, export)
+            .await
+            .map(Response::Connections)
+    };
     Ok(match request {
         Request::AwaitProgrammed { marks, millis } => {
             let deadline = Instant::now() + Duration::from_millis(millis.into()).min(WAIT_MAX);
@@ -54,10 +62,18 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
             domain,
             prefixes,
             after,
-        } => {
-            let addresses = Addresses { domain, prefixes };
-            Response::Connections(page(context, exports, addresses, after, Exporter::connections).await?)
-        }
+        } => connections(Addresses { domain, prefixes }, None, after).await?,
+        Request::ConnectionsSince {
+            domain,
+            prefixes,
+            since,
+            after,
+        } => connections(Addresses { domain, prefixes }, Some(since), after).await?,
+        Request::ConntrackClock => Response::ConntrackClock(
+            reconcile
+                .with_datapath(|datapath| Ok(datapath.conntrack_clock()))
+                .await?,
+        ),
         Request::Translations {
             domain,
             prefixes,

@@ -31,22 +31,38 @@ pub(crate) trait Transferable: Copy + Send + 'static {
 }
 
 /// The addresses that an endpoint may use.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Addresses {
     pub(crate) domain: Label,
     pub(crate) prefixes: Vec<IpNet>,
 }
 
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionFilter {
+    pub(crate) addresses: Addresses,
+    /// Selects only those with a packet in or after this second of the exporting host's clock.
+    pub(crate) since: Option<u32>,
+}
+
 impl Transferable for TrackedConnection {
-    type Filter = Addresses;
+    type Filter = ConnectionFilter;
     const NAME: &str = "connections";
     const PAGE: usize = 16_384;
 
-    fn request(Addresses { domain, prefixes }: Addresses, after: Option<Self>) -> Request {
-        Request::Connections {
-            domain,
-            prefixes,
-            after,
+    fn request(filter: ConnectionFilter, after: Option<Self>) -> Request {
+        let Addresses { domain, prefixes } = filter.addresses;
+        match filter.since {
+            None => Request::Connections {
+                domain,
+                prefixes,
+                after,
+            },
+            Some(since) => Request::ConnectionsSince {
+                domain,
+                prefixes,
+                since,
+                after,
+            },
         }
     }
 

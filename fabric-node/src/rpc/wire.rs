@@ -70,8 +70,17 @@ pub(crate) enum Request {
         connections: Vec<InboundConnection>,
         are_closed: bool,
     },
-    /// The next page of [`Self::Closed`]. Releases up to 0.3 refuse it.
+    /// The next page of [`Self::Closed`]. Releases up to 0.3 refuse this and the following.
     ClosedAfter(Vec<PortBlock>, ClosedConnection),
+    /// The current second on the clock of the conntrack entries.
+    ConntrackClock,
+    /// Like [`Self::Connections`], but only those with a packet in or after a second of that clock.
+    ConnectionsSince {
+        domain: Label,
+        prefixes: Vec<IpNet>,
+        since: u32,
+        after: Option<TrackedConnection>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +98,7 @@ pub(crate) enum Response {
     Closed(Vec<ClosedConnection>),
     Bgp(BgpReport),
     Evpn(Option<EvpnStatus>),
+    ConntrackClock(Option<u32>),
 }
 
 /// Why a message could not be decoded.

@@ -11,6 +11,7 @@ use fabric_tests::wire::send_frames;
 
 use super::session::{Session, Side, settle};
 use super::{CLIENT, SERVER, without_fab3};
+use crate::fleet::metric;
 
 pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
@@ -26,6 +27,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("move_of_a_server_by_standby_keeps_connections", |lab| {
             standby(lab, "standby-s", Side::Server)
         }),
+        step("move_by_standby_copies_idle_connections_early", precopy),
         step("move_by_standby_is_exempt_from_the_move_limit", repeated),
         step("move_that_is_aborted_leaves_the_guest_at_the_source", aborted),
         step("move_from_a_dead_daemon_keeps_connections", dead_source),
@@ -48,6 +50,24 @@ fn standby(lab: &Lab, domain: &str, moving: Side) -> Result<()> {
     pair.cut_over("fab3", "fab2")?;
     pair.guest().endpoint("fab2", "attach --standby")?;
     pair.works_at("fab2")?;
+    pair.deny_stops_all()
+}
+
+fn precopy(lab: &Lab) -> Result<()> {
+    let mut pair = Pair::start(lab, "precopy", Side::Client)?;
+    lab.must_apply(
+        "fab1",
+        "{kind: Domain, name: precopy, spec: {defaultPolicy: deny, quota: {connections: 1000}}}",
+    )?;
+    pair.guest().add_tap("fab2")?;
+    eventually("the destination has the idle connections", || {
+        pair.guest().endpoint("fab2", "attach --standby")?;
+        let count = metric(lab, "fab2", &["fabric_domain_quota_used", "precopy"])?;
+        ensure!(count == pair.sessions.len() as u64, "it has {count}");
+        Ok(())
+    })?;
+    pair.connect()?;
+    pair.cut_over("fab3", "fab2")?;
     pair.deny_stops_all()
 }
 

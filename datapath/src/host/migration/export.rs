@@ -1,6 +1,6 @@
 //! Reads the state of an endpoint that leaves this host.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 use overlay::view::edge::PortBlock;
 
-use super::covers;
+use super::{HashMap, covers};
 use crate::bpf::maps::Handles;
 use crate::error::Error;
 use crate::lower::flag;
@@ -32,10 +32,16 @@ pub struct Exporter {
 impl Exporter {
     /// The unexpired connections whose source or destination is in one of the prefixes.
     pub fn connections(&self, prefixes: &[IpNet]) -> Result<Vec<TrackedConnection>, Error> {
+        self.connections_since(prefixes, None)
+    }
+
+    /// Like [`Self::connections`], but only those with a packet in or after a second of [`crate::Datapath::conntrack_clock`].
+    pub fn connections_since(&self, prefixes: &[IpNet], since: Option<u32>) -> Result<Vec<TrackedConnection>, Error> {
         let (maps, now) = (&self.maps, seconds());
         let found = snapshot(&[&maps.crowded, &maps.half_open], &maps.connections, |map| {
             map.read_matching(|key, entry| {
                 Some(key.domain) == self.domain
+                    && since.is_none_or(|since| elapsed(entry.seen, since) == 0)
                     && !is_expired(*entry, now)
                     && (covers(prefixes, key.source) || covers(prefixes, key.destination))
             })
@@ -122,7 +128,7 @@ fn snapshot<M, K: Eq + Hash, V>(
     permanent: &M,
     mut read: impl FnMut(&M) -> Result<Vec<(K, V)>, Error>,
 ) -> Result<Vec<(K, V)>, Error> {
-    let mut transient = HashMap::new();
+    let mut transient = HashMap::default();
     for map in lru {
         transient.extend(read(map)?);
     }

@@ -1,6 +1,6 @@
 //! Writes the state of an endpoint that arrives on this host.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 
-use super::covers;
+use super::{HashMap, covers};
 use crate::bpf::maps::Handles;
 use crate::bpf::resizable::Usage;
 use crate::error::Error;
@@ -31,6 +31,12 @@ const HALF_OPEN: usize = 2;
 /// Imports one endpoint's state, in any number of parts. The connections must come first.
 #[derive(Debug)]
 pub struct Importer {
+    /// The endpoint still runs on its previous host. Connections with a packet in the last [`Self::IDLE_SECONDS`] are
+    /// skipped: they may have changed since the export, and this host may track their other end.
+    pub only_idle: bool,
+    /// This import adds to an earlier one, so the endpoint's local entries are no leftovers.
+    pub is_incremental: bool,
+    opened: u32,
     maps: Arc<Handles>,
     capacity: Capacity,
     domain: u32,
@@ -43,8 +49,14 @@ pub struct Importer {
 }
 
 impl Importer {
+    /// Timestamps are whole seconds, so this is the least difference that guarantees an idle second.
+    pub const IDLE_SECONDS: u32 = 2;
+
     pub(crate) fn new(datapath: &Datapath, domain: u32, endpoint: u32, prefixes: &[IpNet]) -> Self {
         Self {
+            only_idle: false,
+            is_incremental: false,
+            opened: seconds(),
             maps: datapath.state.maps.handles.clone(),
             capacity: datapath.capacity,
             domain,
@@ -59,7 +71,8 @@ impl Importer {
     /// connections can do that while they are fetched.
     pub fn connections(&mut self, connections: &[TrackedConnection]) -> Result<(), Error> {
         let mut local = self.local.take().map_or_else(|| self.scan(), Ok)?;
-        let now = seconds();
+        // A late page must not look newer than what the next round brings.
+        let now = if self.only_idle { self.opened } else { seconds() };
         let mut batch = Batch {
             counters: self.maps.established.read()?,
             ..Batch::default()
@@ -77,7 +90,8 @@ impl Importer {
                 state: connection.state,
                 endpoint: self.endpoint | side,
             };
-            self.add(key, entry, &mut local, &mut batch);
+            let is_wanted = !self.only_idle || connection.idle >= Self::IDLE_SECONDS;
+            self.add(key, entry, is_wanted, &mut local, &mut batch);
         }
         self.local = Some(local);
         for (index, map) in conntrack_maps(&self.maps).into_iter().enumerate() {
@@ -95,13 +109,21 @@ impl Importer {
         let [permanent, ..] = self.local.take().unwrap_or_default();
         let counted = self.maps.established.read()?;
         let mut counters = counted.clone();
-        for (key, entry) in permanent.into_iter().filter(|(_, entry)| self.is_own(entry)) {
+        for (key, entry) in permanent.into_iter().filter(|(_, entry)| self.may_be_leftover(entry)) {
             if self.maps.connections.get(&key)? == Some(entry) {
                 self.maps.connections.remove(&[key]).map_err(|stopped| stopped.error)?;
                 adjust(&mut counters, self.quotas(&entry), -1);
             }
         }
         self.write_counters(&counted, &counters)
+    }
+
+    /// Undoes the imports of an aborted migration. The connections of the `local` prefixes stay.
+    pub fn discard(mut self, local: &[IpNet]) -> Result<(), Error> {
+        let mut entries = self.scan()?;
+        entries[PERMANENT].retain(|key, _| !covers(local, key.source) && !covers(local, key.destination));
+        self.local = Some(entries);
+        self.remove_leftovers()
     }
 
     fn scan(&mut self) -> Result<[HashMap<ConnectionKey, Connection>; 3], Error> {
@@ -123,16 +145,18 @@ impl Importer {
         &mut self,
         key: ConnectionKey,
         entry: Connection,
+        is_wanted: bool,
         local: &mut [HashMap<ConnectionKey, Connection>],
         batch: &mut Batch,
     ) {
-        let (mut is_newest, mut outdated) = (true, Vec::new());
+        let (mut is_newest, mut outdated) = (is_wanted, Vec::new());
         for (map, entries) in local.iter_mut().enumerate().filter(|(_, entries)| !entries.is_empty()) {
             for (same, old) in [key, key.reversed()]
                 .iter()
                 .filter_map(|same| entries.remove_entry(same))
             {
-                let is_kept = elapsed(entry.seen, old.seen) > 0;
+                let is_of_local_peer = self.only_idle && map == PERMANENT && !self.is_own(&old);
+                let is_kept = !is_wanted || is_of_local_peer || elapsed(entry.seen, old.seen) > 0;
                 is_newest &= !is_kept;
                 outdated.extend((!is_kept).then_some((map, same)));
                 if map == PERMANENT {
@@ -177,13 +201,17 @@ impl Importer {
         [entry.endpoint, ESTABLISHED_DOMAIN | self.domain, ESTABLISHED_DOMAIN]
     }
 
+    fn may_be_leftover(&self, entry: &Connection) -> bool {
+        !self.is_incremental && self.is_own(entry)
+    }
+
     fn is_own(&self, entry: &Connection) -> bool {
         entry.endpoint & !LIMIT_REMOTE == self.endpoint
     }
 
     fn count_leftover(&mut self, entry: &Connection, change: i64) {
         let quotas = self.quotas(entry);
-        if self.is_own(entry) {
+        if self.may_be_leftover(entry) {
             adjust(&mut self.leftovers, quotas, change);
         }
     }

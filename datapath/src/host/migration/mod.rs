@@ -10,8 +10,12 @@ pub use self::export::Exporter;
 pub use self::import::Importer;
 use super::datapath::Datapath;
 use crate::error::Error;
+use crate::monitor::conntrack_gc::seconds;
 use crate::table::ids::Name;
 use crate::table::tables::ip;
+
+/// The guest has no network while these are filled, and the default hasher is several times slower.
+type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 impl Datapath {
     /// Opens a domain's state for export. This also works after its last port has been removed. Without a domain, only
@@ -26,6 +30,13 @@ impl Datapath {
             maps: self.state.maps.handles.clone(),
             domain: name.and_then(|name| self.state.ids.id(&name)),
         }
+    }
+
+    /// The current second on the clock of the conntrack entries. `None` during a hitless upgrade, whose cutover may add
+    /// entries with earlier timestamps.
+    #[must_use]
+    pub fn conntrack_clock(&self) -> Option<u32> {
+        (!self.upgrade.is_pending()).then(seconds)
     }
 
     /// Prepares the import for an endpoint with these prefixes, before its port is programmed.
