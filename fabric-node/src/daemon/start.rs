@@ -259,6 +259,7 @@ impl Startup<'_> {
                 writes: writes.clone(),
                 etcd: store.clone(),
                 progress: Default::default(),
+                last_small_apply: Default::default(),
             },
             endpoints: Arc::new(LocalEndpoints {
                 membership: membership.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use membership::service::Membership;
+use tokio::time::Instant;
 
 use crate::api::types::Progress;
 use crate::context::Context;
@@ -21,6 +22,7 @@ pub(crate) struct ObjectStore {
     pub(crate) writes: Arc<WriteLock>,
     pub(crate) etcd: EtcdStore,
     pub(crate) progress: ApplyProgress,
+    pub(crate) last_small_apply: Mutex<Option<Instant>>,
 }
 
 /// The progress of running applies, by the ID that their client chose.

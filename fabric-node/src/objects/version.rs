@@ -149,10 +149,8 @@ pub(crate) fn inherit_age(store: &ObjectStore, scope: &Scope, key: &Key, body: B
     let Some((kind, _)) = Kind::of_key(key).filter(|_| store.membership.upgrade().agreed >= AGE_SINCE) else {
         return body;
     };
-    store.membership.read(|replica| {
-        let replaced = replica.intent(scope, key).into_iter().flat_map(Siblings::all);
-        age::carry_age_forward(replaced, kind, body)
-    })
+    let replaced = store.membership.read(|replica| replica.intent(scope, key).cloned());
+    age::carry_age_forward(replaced.iter().flat_map(Siblings::all), kind, body)
 }
 
 /// Whether an object has conflicting versions.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -10,6 +11,7 @@ use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::{ExpectedVersions, IntentWrite, Mark};
 use overlay::admission::Outcome;
 use overlay::manifest::Document;
+use tokio::time::Instant;
 
 use super::plan::Plan;
 use super::request::location;
@@ -17,12 +19,17 @@ use crate::api::types::Progress;
 use crate::api::types::error::ApiError;
 use crate::api::types::version::Precondition;
 use crate::etcd_store::WriteFailure;
+use crate::locks::lock;
 use crate::objects::store::ObjectStore;
 use crate::objects::version::{self, Guarded};
 use crate::objects::writer::ObjectWriter;
 
 /// Domains that are written at the same time share their disk syncs.
 const CONCURRENT_DOMAINS: usize = 64;
+/// A small apply waits for the batch that is being signed and stored. For [`YIELD_TIME`] after one, large applies
+/// therefore write only this many objects at once, at the cost of more disk syncs.
+const YIELDING_BATCH: usize = 32;
+const YIELD_TIME: Duration = Duration::from_secs(1);
 
 /// The objects whose preconditions must hold. Those already in the requested state are exempt, as RFC 9110 section
 /// 13.1.1 lets a repeated request succeed.
@@ -127,7 +134,18 @@ impl Apply<'_> {
             .rev()
             .step_by(plan.changes.len() / BATCH_RECORDS_MAX + 1);
         let mut keys = BTreeSet::from_iter(sample.map(|it| it.object.key()));
-        for batch in std::mem::take(&mut plan.order.batches) {
+        if (1..=YIELDING_BATCH).contains(total) {
+            *lock(&store.last_small_apply) = Some(Instant::now());
+        }
+        let is_yielding = || lock(&store.last_small_apply).is_some_and(|time| time.elapsed() < YIELD_TIME);
+        let (mut position, order) = (0, &mut plan.order);
+        while let Some(rest) = order.batches.get_mut(position) {
+            let batch = if rest.len() > YIELDING_BATCH && !order.indivisible.contains(&position) && is_yielding() {
+                rest.drain(..YIELDING_BATCH).collect()
+            } else {
+                position += 1;
+                std::mem::take(rest)
+            };
             let precondition = |key: &Key| self.preconditions.get(&(scope.clone(), key.clone())).cloned();
             let (count, preconditions) = (
                 batch.len(),

@@ -7,6 +7,7 @@
 //! 3. New objects and changes that do not affect policy. Each intermediate state is a subset of the new state.
 
 use std::cell::LazyCell;
+use std::ops::Range;
 
 use membership::id::Label;
 use membership::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Body, Key};
@@ -33,6 +34,8 @@ pub struct Batches {
     pub batches: Vec<Vec<Write>>,
     /// Whether the domain's traffic is denied during some batches.
     pub fenced: bool,
+    /// The positions of the batches that must stay whole. The others may be written in smaller parts.
+    pub indivisible: Range<usize>,
 }
 
 /// Orders changes and deletions.
@@ -53,12 +56,22 @@ pub fn batches(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)])
         batches.extend(fenced.then(|| vec![fence(Some(fence_for(changes).encode()))]));
         middle.push(fence(None));
     }
-    if fits(first.iter().chain(&middle).chain(&last)) {
+    let indivisible = if fits(first.iter().chain(&middle).chain(&last)) {
         batches.extend(split([first, middle, last].concat()));
+        0..batches.len()
     } else {
-        batches.extend([first, middle, last].into_iter().flat_map(split));
+        batches.extend(split(first));
+        let start = if fenced { 0 } else { batches.len() };
+        batches.extend(split(middle));
+        let end = batches.len();
+        batches.extend(split(last));
+        start..end
+    };
+    Batches {
+        batches,
+        fenced,
+        indivisible,
     }
-    Batches { batches, fenced }
 }
 
 fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [Vec<Write>; 3] {

@@ -98,3 +98,13 @@ fn index_and_linear_scan_find_the_same_conflicts() {
         assert_eq!((&few[..], all.len()), (&all[..3], 100));
     }
 }
+
+#[test]
+fn only_batches_that_change_no_verdict_may_be_divided() {
+    let objects = tenant("labels: {app: web}");
+    for (count, expected) in [(200, 1), (objects.len(), 4)] {
+        let (_, changes) = admit(&Catalogue::default(), &objects[..count]).pop_first().unwrap();
+        let order = batches(&Default::default(), &changes.unwrap(), &[]);
+        assert_eq!((order.indivisible, order.batches.len()), (0..1, expected));
+    }
+}
