@@ -20,6 +20,7 @@ mod moved;
 mod operator;
 mod paths;
 mod preflight;
+mod recovery;
 mod redeploy;
 mod routed;
 mod services;
@@ -40,6 +41,7 @@ use fabric_tests::scenario::{Step, on_lab, tiered};
 
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
+    ("recovery", recovery::main),
     ("failure", failure::main),
     ("continuity", services::continuity),
     ("translation", services::translation),

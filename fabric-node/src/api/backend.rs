@@ -20,6 +20,7 @@ use super::types::moment::Moment;
 use super::types::nodes::{NodeDrained, NodeRemoved};
 use super::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use super::types::quarantine::{Quarantined, Released};
+use super::types::recovery::{Recover, Recovered};
 use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
 use super::types::{
@@ -242,6 +243,10 @@ pub trait Backend: Send + Sync + 'static {
     async fn upgrade(&self) -> Result<Upgrade, ApiError>;
     /// Raises the cluster version.
     async fn finish_upgrade(&self, author: &Author) -> Result<Upgrade, ApiError>;
+    /// Recovers from a lost quorum.
+    async fn recover(&self, _author: &Author, _request: Recover) -> Result<Recovered, ApiError> {
+        Err(ApiError::refused("this server cannot recover a cluster"))
+    }
     /// The user certificates that are valid.
     fn users(&self) -> Vec<UserInfo> {
         Vec::new()

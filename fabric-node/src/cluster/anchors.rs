@@ -120,8 +120,9 @@ fn quorum_warning(view_reader: &ViewReader, gone: NodeId) -> String {
     let (left, members) = (anchors.len(), members.iter().filter(|member| member.id != gone).count());
     let then = match &anchors[..] {
         [_] if members == 1 => String::new(),
-        // Two anchors tolerate no failure, and there is no third node to promote.
-        [_, other] if members == 2 => format!("; one alone is safer: `fabricctl anchor remove {}`", other.name),
+        [_, _] if members == 2 && view_reader.membership.lacks_anchors() => {
+            "; the next node that joins will replace it".to_owned()
+        }
         _ if members >= 3 && view_reader.membership.lacks_anchors() => "; a live member will replace it".to_owned(),
         _ => "; `fabricctl anchor add NODE` makes another one".to_owned(),
     };
@@ -149,14 +150,21 @@ pub(crate) async fn leave(view_reader: &ViewReader) -> Result<NodeRemoved, ApiEr
     })
 }
 
+/// The error for a command that only an anchor takes.
+pub(crate) fn needs_anchor(view_reader: &ViewReader, why: &str, anchors: &[NodeId]) -> ApiError {
+    let anchors = node_names(anchors, &view_reader.node_names()).join(", ");
+    let remedy = match view_reader.membership.is_quorum_reachable() {
+        true => "",
+        false => "; if most anchors are lost for good, see `fabricctl cluster recover`",
+    };
+    ApiError::refused(format!("{why}: run it on the host of {anchors}{remedy}"))
+}
+
 /// Converts a failed configuration change to an API error.
 pub(crate) fn api_error(view_reader: &ViewReader, error: &ConfigChangeError) -> ApiError {
     let message = error.to_string();
     match error {
-        ConfigChangeError::NotAnchor(anchors) => {
-            let anchors = node_names(anchors, &view_reader.node_names()).join(", ");
-            ApiError::refused(format!("{message}: run it on the host of {anchors}"))
-        }
+        ConfigChangeError::NotAnchor(anchors) => needs_anchor(view_reader, &message, anchors),
         ConfigChangeError::Stranded(lost) => {
             let lost = node_names(lost, &view_reader.node_names()).join(", ");
             ApiError::refused(format!("{message}: {lost}"))

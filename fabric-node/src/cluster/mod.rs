@@ -2,5 +2,6 @@
 
 pub(crate) mod anchors;
 pub(crate) mod ca;
+pub(crate) mod recovery;
 pub(crate) mod upgrade;
 pub(crate) mod users;

@@ -248,10 +248,7 @@ fn require_version(view_reader: &ViewReader) -> Result<(), ApiError> {
 }
 
 fn not_an_anchor(view_reader: &ViewReader, anchors: &[NodeId]) -> ApiError {
-    let anchors = node_names(anchors, &view_reader.node_names()).join(", ");
-    ApiError::refused(format!(
-        "this node does not hold the cluster's CA key: run it on the host of {anchors}"
-    ))
+    super::anchors::needs_anchor(view_reader, "this node does not hold the cluster's CA key", anchors)
 }
 
 /// Formats a time since the Unix epoch as RFC 3339.

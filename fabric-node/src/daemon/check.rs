@@ -48,6 +48,12 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 ("underlay", underlay(&config, &addresses).await),
                 ("clock", clock()),
             ];
+            outcomes.extend(membership::service::store_damage(&config.node.data).map(|damage| {
+                (
+                    "store",
+                    Outcome::Warning(format!("{damage}; the next start rebuilds it if the node has a peer")),
+                )
+            }));
             outcomes.extend(ports::check(&config).await);
             (outcomes, Exit::Refused)
         }

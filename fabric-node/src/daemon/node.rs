@@ -23,6 +23,7 @@ use crate::api::types::moment::Moment;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
 use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use crate::api::types::quarantine::{Quarantined, Released};
+use crate::api::types::recovery::{Recover, Recovered};
 use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
@@ -30,7 +31,7 @@ use crate::api::types::{
     NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
     UserRequest, UserRevoked,
 };
-use crate::cluster::{anchors, ca, upgrade, users};
+use crate::cluster::{anchors, ca, recovery, upgrade, users};
 use crate::display::{name_nodes, node_names};
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_transfer, attach, detach};
@@ -328,7 +329,7 @@ impl Backend for Node {
         let ttl = Duration::from_secs(request.ttl_s);
         tracing::info!(author = %author, uses = request.uses, ttl_s = request.ttl_s, "a join token is made");
         let made = self.views.membership.create_token(request.uses, ttl).await;
-        let token = made.map_err(|error| token_error(&error, &self.views.node_names()))?;
+        let token = made.map_err(|error| token_error(&error, &self.views))?;
         Ok(Token { token })
     }
 
@@ -398,6 +399,11 @@ impl Backend for Node {
         upgrade::finish(&self.views).await
     }
 
+    async fn recover(&self, author: &Author, request: Recover) -> Result<Recovered, ApiError> {
+        tracing::info!(%author, ?request, "cluster recovery");
+        recovery::recover(&self.views, request).await
+    }
+
     fn users(&self) -> Vec<UserInfo> {
         users::list(&self.views)
     }
@@ -422,30 +428,12 @@ impl Backend for Node {
     }
 }
 
-fn token_error(error: &TokenError, names: &BTreeMap<NodeId, Label>) -> ApiError {
+fn token_error(error: &TokenError, views: &ViewReader) -> ApiError {
     match error {
-        TokenError::NotAnchor(anchors) => {
-            let anchors = node_names(anchors, names).join(", ");
-            ApiError::refused(format!("{error}: run it on the host of {anchors}"))
-        }
+        TokenError::NotAnchor(nodes) => anchors::needs_anchor(views, &error.to_string(), nodes),
+        TokenError::Superseded(_) => ApiError::refused(error.to_string()),
         TokenError::NoKey => ApiError::try_again(error.to_string()),
         TokenError::Store(_) => ApiError::internal(error.to_string()),
         TokenError::Invalid(_) => ApiError::bad_request(error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn token_error_names_the_anchors() {
-        let (known, unknown) = (NodeId::of_key(&[1; 32]), NodeId::of_key(&[2; 32]));
-        let names = [(known, "h1".parse().expect("a label"))].into();
-        let error = token_error(&TokenError::NotAnchor(vec![known, unknown]), &names);
-        assert_eq!(
-            error.message,
-            format!("only an anchor can make tokens: run it on the host of h1, {unknown}")
-        );
     }
 }

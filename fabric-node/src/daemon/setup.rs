@@ -159,6 +159,9 @@ pub(super) async fn join(loaded: &LoadedConfig, token: &str, out: &mut impl Writ
         (outcome, _) => outcome?,
     };
     print_outcome(out, &outcome, "joined cluster")?;
+    if matches!(outcome, Outcome::Already { .. }) {
+        writeln!(out, "it will also look for its peers at the token's address")?;
+    }
     save_flags(loaded, &outcome, "start the node (`systemctl start fabric-node`)", out)
 }
 

@@ -44,7 +44,11 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
                 let state = applied.borrow();
                 state.started && state.unapplied.is_empty()
             };
-            (wanted, bgp) = uplinks(local, |host| trusted && dead.contains(host));
+            (wanted, bgp) = match local.membership.check_member() {
+                Ok(()) => uplinks(local, |host| trusted && dead.contains(host)),
+                // No other gateway node answers a removed one, which would therefore take their addresses.
+                Err(_) => Default::default(),
+            };
             bgp.is_complete = is_complete;
         }
         let is_starting = started.elapsed() < TUNNEL_WAIT && lacks_tunnel(local, &dead);

@@ -134,6 +134,21 @@ pub(crate) enum Denied {
     /// The contacted member is not an anchor. It refers the client to the current anchors.
     #[error("that node is not an anchor")]
     NoAnchor(Box<AnchorReferral>),
+    /// The client's configuration is from before a recovery.
+    #[error(transparent)]
+    Superseded(RecoveryNotice),
+}
+
+/// Tells a node that its cluster was recovered without it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[error(
+    "the cluster lost its quorum and was recovered{}: run `fabricctl token create` on {anchor}, then `fabricctl cluster recover \
+     --token TOKEN` here",
+    if *.is_removed { ", which removed this node because it did not answer" } else { "" }
+)]
+pub(crate) struct RecoveryNotice {
+    pub(crate) anchor: Label,
+    pub(crate) is_removed: bool,
 }
 
 /// A referral to the current anchors, which a non-anchor sends in response to a renewal request.

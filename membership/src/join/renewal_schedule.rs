@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use rand::Rng;
 
+use crate::pki::BACKDATE;
+
 /// A certificate is renewed when 1/N of its lifetime is left.
 const RENEWAL_DIVISOR: u32 = 3;
 /// An alarm is due when 1/N of the lifetime is left and the certificate has not been renewed.
@@ -38,10 +40,15 @@ pub struct CurrentCertificate {
 }
 
 impl CurrentCertificate {
-    /// The remaining lifetime; zero after expiry.
+    /// The remaining lifetime; zero after expiry, and before a certificate from a clock that was ahead becomes valid.
     #[must_use]
     pub fn remaining(&self, now: Duration) -> Duration {
-        self.not_after.saturating_sub(now)
+        let left = self.not_after.saturating_sub(now);
+        if left > self.life + BACKDATE {
+            Duration::ZERO
+        } else {
+            left
+        }
     }
 
     /// Whether renewal is overdue.
@@ -116,7 +123,7 @@ impl RenewalSchedule {
         } else {
             RenewalReason::Root
         };
-        (now >= at).then_some(why)
+        (now >= at || held.is_expired(now)).then_some(why)
     }
 
     fn renewal_time(
@@ -336,5 +343,25 @@ mod tests {
         assert!(leaf.is_expiring(ISSUED + 68 * DAY) && !leaf.is_expired(ISSUED + 89 * DAY));
         assert!(leaf.is_expired(ISSUED + 90 * DAY));
         assert_eq!(leaf.remaining(ISSUED + 95 * DAY), Duration::ZERO);
+    }
+
+    #[test]
+    fn certificate_from_the_future_is_renewed_at_once() {
+        let day = Duration::from_secs(86_400);
+        let held = CurrentCertificate {
+            life: 90 * day,
+            not_after: 455 * day,
+            of_issuing_root: true,
+        };
+        let alone = AnchorConnectivity {
+            connected: true,
+            refusals: 0,
+        };
+        let (mut schedule, mut rng) = (
+            RenewalSchedule::default(),
+            <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(0),
+        );
+        let due = [365, 364, 363].map(|now| schedule.due(held, alone, Duration::ZERO, now * day, &mut rng));
+        assert_eq!(due, [None, None, Some(RenewalReason::Age)]);
     }
 }

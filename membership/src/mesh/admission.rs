@@ -37,6 +37,8 @@ pub(crate) enum Close {
     Busy = 0x09,
     /// The node was removed from the cluster.
     Removed = 0x0a,
+    /// Another process with the same key is connected.
+    Cloned = 0x0b,
 }
 
 impl Close {
@@ -49,6 +51,7 @@ impl Close {
             Self::Certificate => b"the certificate does not belong to a member of this cluster",
             Self::Protocol => b"protocol error",
             Self::Slow => b"too slow",
+            Self::Cloned => b"this node already runs on another host",
             Self::Done => b"done",
             Self::WireVersion => b"no wire version in common",
             Self::Busy => b"busy, try again",

@@ -2,7 +2,7 @@
 //! few seconds, in case only one direction works. Attempts back off with jitter and share a rate limit, so that a
 //! cluster that loses its links does not overload itself. No I/O: the caller dials and reports the results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -55,6 +55,10 @@ pub(crate) struct Dialer {
     own: NodeId,
     peers: BTreeMap<NodeId, Peer>,
     hints: BTreeMap<NodeId, Vec<SocketAddr>>,
+    /// The peers that are not dialled.
+    pub(super) suspended: BTreeSet<NodeId>,
+    /// Hints from a token, which come before the others.
+    pub(super) seeds: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// The start of the current one-second rate limit window, in which `dialled` counts.
     window: Option<Instant>,
     dialled: u32,
@@ -66,6 +70,8 @@ impl Dialer {
             own,
             peers: BTreeMap::new(),
             hints: BTreeMap::new(),
+            seeds: BTreeMap::new(),
+            suspended: BTreeSet::new(),
             window: None,
             dialled: 0,
         }
@@ -155,8 +161,10 @@ impl Dialer {
             if !matches!(peer.state, State::Waiting(at) if at <= now) {
                 continue;
             }
-            let hints = self.hints.get(id).map_or(&[][..], Vec::as_slice);
-            let Some(address) = peer.address(hints) else { continue };
+            let hints = [&self.seeds, &self.hints].map(|hints| hints.get(id).map_or(&[][..], Vec::as_slice));
+            let Some(address) = peer.address(&hints.concat()).filter(|_| !self.suspended.contains(id)) else {
+                continue;
+            };
             peer.next = peer.next.wrapping_add(1);
             peer.state = State::Dialling;
             self.dialled += 1;

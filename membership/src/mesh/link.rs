@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::admission::{self, Close};
 use super::frame::{self, FrameError, Outgoing};
 use super::table::{ConnectionEntry, Dialled, Queues};
-use super::{Event, Shared, call};
+use super::{Event, Shared, call, clones};
 use crate::counter::Counter;
 use crate::id::NodeId;
 use crate::wire::versions::{Hello, NoCommonVersion, Versions};
@@ -34,7 +34,14 @@ const GOSSIP_PRIORITY: i32 = 1;
 
 /// Serves a connection to the authenticated `peer` until it ends. Returns whether the peer was ever connected.
 pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, connection: Connection) -> bool {
-    let (send, receive, theirs) = match timeout(HELLO_DEADLINE, exchange_hellos(shared, &connection)).await {
+    let (
+        send,
+        Greeting {
+            receive,
+            theirs,
+            instance,
+        },
+    ) = match timeout(HELLO_DEADLINE, exchange_hellos(shared, &connection)).await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(close)) => return reject_failed_hello(shared, peer, &connection, close),
         Err(_) => return reject_failed_hello(shared, peer, &connection, Close::Slow),
@@ -43,7 +50,10 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, 
         Ok(wire) => wire,
         Err(apart) => return reject_wire_mismatch(shared, peer, &connection, &apart),
     };
-    let register = |dialled| shared.register(peer, dialled, connection.clone(), wire);
+    if clones::refuse(shared, peer, instance, &connection).await {
+        return false;
+    }
+    let register = |dialled| shared.register(peer, dialled, connection.clone(), wire, instance);
     let mut registered = register(dialled).await;
     // A peer closes its duplicate itself, unless it has lost the other connection, as after a change of its address.
     if dialled == Dialled::Inbound
@@ -57,6 +67,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, 
         Err(close) => return reject_unregistered(shared, peer, &connection, close),
     };
     let close = run_traffic_loops(shared, peer, &connection, &entry, send, receive).await;
+    clones::note_refusal(shared, peer, &connection);
     close.close(&connection);
     shared.unregister(peer, entry.serial).await;
     true
@@ -131,20 +142,27 @@ fn reject_failed_hello(shared: &Shared, peer: NodeId, connection: &Connection, c
     false
 }
 
-/// Exchanges hellos, which opens the record stream in both directions. Also returns the peer's wire versions.
-async fn exchange_hellos(
-    shared: &Shared,
-    connection: &Connection,
-) -> Result<(SendStream, RecvStream, Versions), Close> {
-    let offer = shared.wire.offered(shared.cluster_version());
-    let (send, hello) = tokio::join!(send_hello(connection, offer), receive_hello(connection));
-    let (receive, theirs) = hello?;
-    Ok((send.map_err(|_| Close::Done)?, receive, theirs))
+/// The peer's record stream, and the content of its hello.
+struct Greeting {
+    receive: RecvStream,
+    theirs: Versions,
+    instance: Option<u64>,
 }
 
-async fn send_hello(connection: &Connection, offer: Versions) -> Result<SendStream, FrameError> {
+/// Exchanges hellos, which opens the record stream in both directions.
+async fn exchange_hellos(shared: &Shared, connection: &Connection) -> Result<(SendStream, Greeting), Close> {
+    let offer = shared.wire.offered(shared.cluster_version());
+    let (send, hello) = tokio::join!(
+        send_hello(connection, offer, shared.instance),
+        receive_hello(connection)
+    );
+    let greeting = hello?;
+    Ok((send.map_err(|_| Close::Done)?, greeting))
+}
+
+async fn send_hello(connection: &Connection, offer: Versions, instance: u64) -> Result<SendStream, FrameError> {
     let mut stream = connection.open_uni().await.map_err(|_| FrameError::Ended)?;
-    let hello = postcard::to_stdvec(&Hello::new(offer)).map_err(|_| FrameError::Malformed)?;
+    let hello = postcard::to_stdvec(&(Hello::new(offer), instance)).map_err(|_| FrameError::Malformed)?;
     stream
         .write_all(&[frame::RECORDS])
         .await
@@ -153,14 +171,18 @@ async fn send_hello(connection: &Connection, offer: Versions) -> Result<SendStre
     Ok(stream)
 }
 
-async fn receive_hello(connection: &Connection) -> Result<(RecvStream, Versions), Close> {
+async fn receive_hello(connection: &Connection) -> Result<Greeting, Close> {
     let mut stream = connection.accept_uni().await.map_err(|_| Close::Done)?;
     if frame::read_tag(&mut stream).await.map_err(close_for)? != frame::RECORDS {
         return Err(Close::Protocol);
     }
     let bytes = frame::read(&mut stream).await.map_err(close_for)?;
     let theirs = Hello::decode(&bytes).ok_or(Close::Protocol)?;
-    Ok((stream, theirs))
+    Ok(Greeting {
+        receive: stream,
+        theirs,
+        instance: Hello::instance(&bytes),
+    })
 }
 
 fn close_for(error: FrameError) -> Close {

@@ -7,6 +7,7 @@
 
 mod admission;
 pub(crate) mod call;
+mod clones;
 mod dial;
 pub(crate) mod dialer;
 pub(crate) mod frame;
@@ -171,6 +172,8 @@ struct Shared {
     removed: Mutex<BTreeSet<NodeId>>,
     /// Peers that refused this node as removed, and have not connected since.
     refused_by: Mutex<BTreeSet<NodeId>>,
+    /// Tells this process from others with the same key.
+    instance: u64,
     wire: Versions,
     cluster_version: AtomicU16,
     dialer: Mutex<Dialer>,
@@ -215,6 +218,7 @@ impl Mesh {
             table: Mutex::new(Table::new(key.id())),
             removed: Mutex::default(),
             refused_by: Mutex::default(),
+            instance: rand::random(),
             wire,
             cluster_version: AtomicU16::new(agreed),
             dialer: Mutex::new(Dialer::new(key.id())),
@@ -291,6 +295,11 @@ impl Mesh {
     /// Replaces the hints: fallback addresses for members that are unreachable at those in their records.
     pub(crate) fn set_hints(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {
         self.0.dialer().set_hints(hints);
+    }
+
+    /// Sets the addresses that an operator has given in a token.
+    pub(crate) fn set_seeds(&self, seeds: BTreeMap<NodeId, Vec<SocketAddr>>) {
+        self.0.dialer().seeds = seeds;
     }
 
     /// Sets the removed nodes. New connections from them are refused, and existing ones are closed after a short grace
@@ -455,6 +464,7 @@ impl Shared {
         dialled: Dialled,
         connection: Connection,
         wire: u16,
+        instance: Option<u64>,
     ) -> Result<ConnectionEntry, Close> {
         let entry = {
             let mut table = self.table();
@@ -469,7 +479,9 @@ impl Shared {
             if !admission::is_signed_by(&connection, &self.tls_config().roots) {
                 return Err(Close::Certificate);
             }
-            let entry = table.insert(peer, dialled, connection, wire).ok_or(Close::Duplicate)?;
+            let entry = table
+                .insert(peer, dialled, connection, wire, instance)
+                .ok_or(Close::Duplicate)?;
             self.dialer().connected(peer);
             self.refused_by().remove(&peer);
             entry

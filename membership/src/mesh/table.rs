@@ -61,6 +61,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) replaced: CancellationToken,
     /// The negotiated wire version.
     wire: u16,
+    /// The peer's process. Releases up to 0.3 name none.
+    instance: Option<u64>,
     by_lower: bool,
     connection: Connection,
 }
@@ -89,6 +91,7 @@ impl Table {
         dialled: Dialled,
         connection: Connection,
         wire: u16,
+        instance: Option<u64>,
     ) -> Option<ConnectionEntry> {
         let by_lower = by_lower(self.own, peer, dialled);
         let existing_by_lower = self.entries.get(&peer).map(|entry| entry.by_lower);
@@ -102,6 +105,7 @@ impl Table {
             queues: Queues::new(),
             replaced,
             wire,
+            instance,
             by_lower,
             connection,
         };
@@ -123,6 +127,12 @@ impl Table {
     /// The connection to a peer.
     pub(crate) fn connection(&self, peer: NodeId) -> Option<Connection> {
         self.entries.get(&peer).map(|entry| entry.connection.clone())
+    }
+
+    /// The connection to a peer, if it leads to another process than `instance`.
+    pub(crate) fn other_instance(&self, peer: NodeId, instance: Option<u64>) -> Option<Connection> {
+        let entry = self.entries.get(&peer).filter(|entry| entry.instance != instance)?;
+        Some(entry.connection.clone())
     }
 
     /// All connections.

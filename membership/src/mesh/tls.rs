@@ -25,7 +25,7 @@ pub(crate) const MESH_ALPN: &[u8] = b"fabric/1";
 /// The ALPN protocol for joins and renewals.
 pub(crate) const JOIN_ALPN: &[u8] = b"fabric-join/1";
 
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const IDLE_MILLIS: u32 = 8_000;
 /// Maximum streams that a peer may open. Each can make this node buffer one frame.
 const STREAMS: u32 = 16;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// A clock that is further ahead of the time has followed a wrong time, and starts over.
+const LEAD_MAX_MILLIS: u64 = 15_000;
+
 /// A hybrid logical timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp {
@@ -36,10 +39,10 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Returns a timestamp later than any that this clock has issued or observed.
+    /// Returns a timestamp later than any that this clock has issued or observed, unless the time was set far back.
     pub fn tick(&mut self, now: Duration) -> Stamp {
         let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        self.last = if millis > self.last.millis {
+        self.last = if millis > self.last.millis || self.last.millis - millis > LEAD_MAX_MILLIS {
             Stamp { millis, logical: 0 }
         } else {
             self.last.next()
@@ -74,6 +77,13 @@ mod tests {
             Duration::from_millis(100),
         );
         assert_eq!(clock.tick(Duration::from_millis(12)), Stamp { millis: 50, logical: 4 });
+    }
+
+    #[test]
+    fn stamps_follow_a_corrected_time() {
+        let mut clock = Clock::default();
+        clock.tick(Duration::from_secs(3600));
+        assert_eq!(clock.tick(Duration::from_secs(1)).millis, 1000);
     }
 
     #[test]

@@ -47,6 +47,11 @@ impl Replica {
         self.removed.contains_key(&node)
     }
 
+    /// Accepts the records of the removed nodes again for which `is_removed` no longer holds.
+    pub(crate) fn retain_removals(&mut self, is_removed: impl Fn(NodeId) -> bool) {
+        self.removed.retain(|node, _| is_removed(*node));
+    }
+
     /// Whether the write with the ID `dot` is invalid: its writer was removed from the cluster, and its counter is
     /// above the last one that the removal accepts.
     #[must_use]

@@ -7,6 +7,7 @@ use super::ca::{certificates, renewal};
 use super::cluster::capacity;
 use super::shared::state::State;
 use super::{Alarm, Liveness, Member};
+use crate::consensus::config_change::DEFAULT_ANCHORS;
 use crate::id::NodeId;
 use crate::liveness::gossip::Gossip;
 use crate::liveness::health::UnreliableView;
@@ -33,6 +34,11 @@ pub(super) fn all(state: &State, mesh: &Mesh, gossip: &Gossip) -> Vec<Alarm> {
     let mut alarms = state.events().active(now);
     let conditions = [
         removed(state),
+        state
+            .superseded()
+            .map(|notice| alarm("cluster-recovered", notice.to_string())),
+        lost_votes(state),
+        too_few_anchors(state),
         certificate(state),
         root(state),
         rotation(state),
@@ -79,14 +85,34 @@ fn removed(state: &State) -> Option<Alarm> {
     state.is_removed().then(|| alarm("node-removed", why.to_owned()))
 }
 
+fn lost_votes(state: &State) -> Option<Alarm> {
+    let anchors = state.roster().cluster().anchors.nodes.clone();
+    let then = match anchors.len() {
+        1 => "there is no other anchor, so run `fabricctl cluster recover` here",
+        _ => "it copies the other anchors' votes within a minute if they run",
+    };
+    let message = format!("this anchor does not vote, because its store was damaged; {then}");
+    (state.has_lost_votes() && anchors.contains(&state.id())).then(|| alarm("anchor-votes-lost", message))
+}
+
+fn too_few_anchors(state: &State) -> Option<Alarm> {
+    let roster = state.roster();
+    let (nodes, anchors) = (roster.len(), roster.config().anchors().len());
+    (nodes >= DEFAULT_ANCHORS && anchors < DEFAULT_ANCHORS && !roster.lacks_anchors()).then(|| {
+        let message = format!("only {anchors} of {nodes} nodes can vote, so one failure loses the quorum: run `fabricctl anchor add NODE` on an anchor");
+        alarm("anchors-too-few", message)
+    })
+}
+
 fn certificate(state: &State) -> Option<Alarm> {
     let (held, now) = (renewal::current_certificate(state), wallclock::since_epoch());
     let why = state.renewal_error().unwrap_or_else(|| "no anchor answered".to_owned());
     let then =
         "renewal will be retried; check that an anchor is reachable and holds the CA key (`fabricctl anchor list`)";
     if held.is_expired(now) {
-        let words =
-            format!("this node's certificate has expired and peers refuse it; it was not renewed: {why}; {then}");
+        let words = format!(
+            "this node's certificate has expired or is not yet valid, and peers refuse it; it was not renewed: {why}; {then}"
+        );
         return Some(alarm("certificate-expired", words));
     }
     held.is_expiring(now).then(|| {
@@ -221,7 +247,7 @@ fn health(state: &State, now: Instant) -> Option<Alarm> {
 
 /// Raises an alarm if this node cannot reach a quorum of the anchors, or else if an anchor is dead.
 fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
-    if state.is_removed() {
+    if state.is_removed() || state.superseded().is_some() {
         return None;
     }
     let (live, roster) = (gossip.live(), state.roster());
@@ -239,7 +265,8 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
         let named: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let words = format!(
             "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is \
-             removed, and hosts get no further allocated IPv4 addresses; start them, or check the underlay",
+             removed, and hosts get no further allocated IPv4 addresses; start them, or check the underlay; if they are \
+             lost for good, see `fabricctl cluster recover`",
             lost.len(),
             named.join(", ")
         );

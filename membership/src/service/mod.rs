@@ -12,6 +12,7 @@ mod inbox;
 mod network_runtime;
 mod offline;
 pub(crate) mod records;
+pub(crate) mod recovery;
 mod restore;
 pub(crate) mod rpc;
 mod setup;
@@ -41,12 +42,13 @@ pub use self::cluster::anchors::{Anchor, AnchorList};
 pub use self::cluster::reconfigure::ConfigChangeError;
 pub use self::cluster::removal::InvalidatedWrite;
 pub use self::cluster::upgrade::{Upgrade, UpgradeNode};
-pub use self::offline::{DataDirLock, delete_node, lock_data_dir, node_of};
+pub use self::offline::{DataDirLock, delete_node, lock_data_dir, node_of, store_damage};
 use self::records::claiming::{self, Wanted};
 pub use self::records::history::HistoryError;
 pub use self::records::replicas::ReplicaPeers;
 use self::records::writing;
 pub use self::records::writing::ExpectedVersions;
+pub use self::recovery::quorum::{RecoveryError, RecoveryPlan};
 pub use self::restore::Restored;
 #[cfg(test)]
 pub(crate) use self::setup::init as set_up;
@@ -162,6 +164,9 @@ pub enum WriteError {
          join again after `fabric-node reset`"
     )]
     Removed,
+    /// A recovery of the cluster has removed this node.
+    #[error("{0}")]
+    Superseded(String),
     /// This node is being removed.
     #[error("this node is being removed from the cluster and takes no changes: make them on another one")]
     Leaving,
@@ -431,11 +436,10 @@ pub enum StartError {
          the line \"machine\" from node.json"
     )]
     Cloned(PathBuf),
-    /// The store is missing. With an empty one, the node would contradict its earlier records, and an anchor would
-    /// grant keys twice.
+    /// The store is missing or damaged, and the node knows no peer that has its records.
     #[error(
-        "the store {0} is missing or empty, and a node must not run without its records and votes: restore the file, \
-         or reset the node with `fabric-node reset --yes` and join again with a token"
+        "the store {0} is missing or damaged, and this node knows no peer to rebuild it from: restore the file, or run \
+         `fabric-node reset --yes`, then `fabric-node init --restore BACKUP` or `fabric-node join TOKEN`"
     )]
     NoStore(PathBuf),
     /// The store belongs to another node.
@@ -461,6 +465,9 @@ pub enum TokenError {
     /// Writing to the store failed.
     #[error("the token could not be stored: {0}")]
     Store(String),
+    /// The cluster was recovered without this node.
+    #[error("{0}")]
+    Superseded(String),
     /// Zero uses, or a lifetime of zero or more than 30 days.
     #[error("{0}")]
     Invalid(String),

@@ -15,6 +15,18 @@ pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
         .ok_or_else(|| StartError::NoNode(data.to_owned()))
 }
 
+/// Describes the damage to the store of a stopped node, if there is any.
+#[must_use]
+pub fn store_damage(data: &Path) -> Option<String> {
+    let data_dir = DataDir::at(data);
+    let manifest = data_dir.manifest().ok()?.filter(|manifest| manifest.has_store)?;
+    let is_lost = data_dir.is_store_lost(&manifest).ok()?;
+    let damage = is_lost
+        .then(|| "it is missing or empty".to_owned())
+        .or_else(|| Store::find_damage(&data_dir.store()))?;
+    Some(format!("{} is damaged: {damage}", data_dir.store().display()))
+}
+
 /// A lock that prevents a daemon from starting in a data directory.
 #[derive(Debug)]
 pub struct DataDirLock(#[expect(dead_code, reason = "dropping it releases the lock")] Option<Store>);
@@ -23,7 +35,7 @@ pub struct DataDirLock(#[expect(dead_code, reason = "dropping it releases the lo
 /// opened counts as unused.
 pub fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
     let path = DataDir::at(data).store();
-    if !path.exists() {
+    if !path.exists() || Store::find_damage(&path).is_some() {
         return Ok(DataDirLock(None));
     }
     match Store::open_existing(&path) {

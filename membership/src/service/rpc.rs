@@ -12,6 +12,7 @@ use super::Mark;
 use super::ca::{authority, enrollment};
 use super::cluster::{handover, maintenance, reconfigure, removal, upgrade};
 use super::records::{clocks, replicas, writing};
+use super::recovery::damaged_store;
 use super::shared::state::State;
 use crate::consensus::claim::{Acknowledgement, GrantOutcome, HELD_MAX, KEY_MAX};
 use crate::consensus::config_change;
@@ -101,6 +102,15 @@ pub(crate) enum Request {
         /// The nodes that may lose it.
         from: BTreeSet<NodeId>,
     },
+    /// Asks an anchor for its Paxos state. Releases up to 0.3 refuse this and the following.
+    Votes,
+    /// Like `Claims`, for the current list. An anchor whose store was damaged sends it.
+    CurrentClaims {
+        /// The version of that list.
+        list: u64,
+        /// As in `Claims`.
+        after: Option<(String, String)>,
+    },
 }
 
 /// An anchor's reply to [`Request::Claim`].
@@ -176,7 +186,11 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
             )
         }
         Request::Renew => encode_reply(&renew_certificate(&state, from)?),
-        Request::Claims { list, after } => encode_reply(&handover::serve_page(&state, from, list, after).await?),
+        Request::Claims { list, after } => encode_reply(&handover::serve_page(&state, from, list, false, after).await?),
+        Request::CurrentClaims { list, after } => {
+            encode_reply(&handover::serve_page(&state, from, list, true, after).await?)
+        }
+        Request::Votes => encode_reply(&damaged_store::serve_votes(&state).await?),
     }
 }
 

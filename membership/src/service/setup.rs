@@ -153,15 +153,16 @@ pub(crate) fn init(
     create_node(&data_dir, &files)
 }
 
-/// Joins the cluster that issued the token.
+/// Joins the cluster that issued the token. A member only learns the addresses in the token.
 pub(super) async fn join(config: &Config, node_name: Label, token: &str) -> Result<Outcome, SetupError> {
-    let token: Token = token
-        .parse()
-        .map_err(|error| SetupError::BadToken(format!("{error}")))?;
+    let token = parse_token(token)?;
     let data_dir = DataDir::at(&config.data);
     let _alone = data_dir.begin_setup()?;
     if let Some(manifest) = data_dir.manifest()? {
         let same = manifest.cluster == token.cluster;
+        if same {
+            data_dir.store_seeds(token.anchor, &token.seeds)?;
+        }
         return existing_node(config, &data_dir, &manifest, same);
     }
     let key = data_dir.pending_key()?;
@@ -202,7 +203,11 @@ fn existing_node(config: &Config, data_dir: &DataDir, manifest: &Manifest, same:
     })
 }
 
-fn to_setup_error(error: JoinError) -> SetupError {
+pub(super) fn parse_token(text: &str) -> Result<Token, SetupError> {
+    text.parse().map_err(|error| SetupError::BadToken(format!("{error}")))
+}
+
+pub(super) fn to_setup_error(error: JoinError) -> SetupError {
     match error {
         JoinError::Denied(Denied::Token(refusal)) => SetupError::Refused(refusal.to_string()),
         JoinError::Denied(denied @ Denied::NoMajority(..)) => SetupError::NoMajority(denied.to_string()),

@@ -14,6 +14,7 @@ use super::engine::Engine;
 use super::handlers::HandlerSlot;
 use super::network_runtime::NetworkRuntime;
 use super::records::{clocks, writing};
+use super::recovery::{damaged_store, superseded};
 use super::shared::disk::Disk;
 use super::shared::roster::Roster;
 use super::shared::state::{Identity, Parts, State, lock};
@@ -89,6 +90,11 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     let seated = handover::load(&disk)
         .await
         .map_err(|error| StartError::Other(error.to_string()))?;
+    let is_replacement = data_dir.is_store_incomplete();
+    let votes_lost = disk
+        .run(move |store| damaged_store::has_lost_votes(store, is_replacement))
+        .await
+        .map_err(|error| StartError::Other(error.to_string()))?;
     let trust = Trust::new(
         files.manifest.cluster,
         chain.current().roots(),
@@ -98,7 +104,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     let trust = Arc::new(trust);
     let mut core = Replicator::new(&files.key.public(), replica, Box::new(Certifier(trust.clone())))
         .with_wire_versions(config.wire);
-    if files.bootstrap.nodes.iter().any(|(known, _)| *known != files.key.id()) {
+    if knows_peers(&files) {
         core.expect_others();
     }
     reapply_removals(&disk, &mut core, &chain, files.key.id()).await?;
@@ -144,6 +150,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
         certificate_life: config.certificate_life,
         authorities: authority::load(&data_dir, manifest.cluster, authorities)?,
         handover_version: seated,
+        votes_lost,
         roster: Roster::new(key.id(), bootstrap, chain),
         data_dir: data_dir.clone(),
         key,
@@ -180,6 +187,10 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     tokio::spawn(cancel_on_failure(
         state.stop.clone(),
         clocks::run(Arc::downgrade(&state), mesh.downgrade()),
+    ));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        superseded::run(Arc::downgrade(&state), mesh.downgrade()),
     ));
     let engine = Mutex::new(Some(engine));
     publish_own_record(
@@ -218,6 +229,7 @@ async fn publish_own_record(membership: Membership, own: NodeRecord) -> Result<M
     let why = match timeout(OWN_RECORD_TIMEOUT, own_record::publish(&membership.0.state, own)).await {
         Ok(Ok(())) => {
             membership.0.state.set_record(record);
+            damaged_store::wait_for_records(&membership.0.state).await?;
             return Ok(membership);
         }
         Ok(Err(why)) => why,
@@ -252,12 +264,13 @@ async fn open(
     files: &NodeFiles,
     events: Arc<Mutex<Events>>,
 ) -> Result<(Disk, Replica), StartError> {
-    let (path, node, had_one) = (data_dir.store(), files.key.id(), files.manifest.has_store);
-    if data_dir.is_store_lost(&files.manifest)? {
-        return Err(StartError::NoStore(path));
-    }
-    let opened = tokio::task::spawn_blocking(move || open_own(&path, node, had_one)).await;
-    let (store, loaded) = opened.map_err(|error| StartError::Other(error.to_string()))??;
+    let (store, loaded) = match open_intact(data_dir, files).await {
+        Err(StartError::NoStore(_)) if knows_peers(files) => {
+            data_dir.set_store_aside()?;
+            open_intact(data_dir, files).await?
+        }
+        opened => opened?,
+    };
     // Record that the store exists before anything is published or granted.
     data_dir.mark_store_created(&files.manifest)?;
     if loaded.forgotten > 0 {
@@ -275,14 +288,42 @@ async fn open(
     Ok((disk, loaded.replica))
 }
 
+fn knows_peers(files: &NodeFiles) -> bool {
+    files.bootstrap.nodes.iter().any(|(known, _)| *known != files.key.id())
+}
+
+async fn open_intact(data_dir: &DataDir, files: &NodeFiles) -> Result<(Store, Loaded), StartError> {
+    let (path, node) = (data_dir.store(), files.key.id());
+    let had_one = files.manifest.has_store && !data_dir.is_store_incomplete();
+    if had_one && data_dir.is_store_lost(&files.manifest)? {
+        return Err(StartError::NoStore(path));
+    }
+    let opened = tokio::task::spawn_blocking(move || open_own(&path, node, had_one)).await;
+    opened.map_err(|error| StartError::Other(error.to_string()))?
+}
+
 /// Opens the store and checks that it belongs to this node.
 fn open_own(path: &Path, node: NodeId, had_one: bool) -> Result<(Store, Loaded), StartError> {
-    let store = Store::open(path)?;
+    let damaged = |why| {
+        tracing::error!("{} is damaged: {why}", path.display());
+        StartError::NoStore(path.to_owned())
+    };
+    if had_one && let Some(why) = Store::find_damage(path) {
+        return Err(damaged(why));
+    }
+    let classify = |error: StoreError| {
+        if error.is_damage() {
+            damaged(error.to_string())
+        } else {
+            error.into()
+        }
+    };
+    let store = Store::open(path).map_err(classify)?;
     let owner = store.owner()?;
     if let Some(other) = owner.filter(|owner| *owner != node) {
         return Err(StartError::ForeignStore(path.to_owned(), other));
     }
-    let loaded = store.load(node)?;
+    let loaded = store.load(node).map_err(classify)?;
     if owner.is_none() {
         // Stores of earlier releases have no owner, but contain at least the node's own record.
         if had_one && loaded.replica.scopes().next().is_none() {

@@ -24,6 +24,16 @@ pub struct ClaimRow {
     pub holder: NodeId,
 }
 
+impl From<&claim::Claim> for ClaimRow {
+    fn from(claim: &claim::Claim) -> Self {
+        Self {
+            scope: rows::scope(&claim.scope).to_owned(),
+            key: claim.key.to_string(),
+            holder: claim.holder,
+        }
+    }
+}
+
 /// Parses a key's holders, which are stored separated by spaces.
 fn parse_holders(held: &str) -> Result<BTreeSet<NodeId>, StoreError> {
     let parsed = held.split(' ').map(|holder| holder.parse());

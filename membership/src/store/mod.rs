@@ -18,6 +18,7 @@ mod rows;
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
+use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -72,6 +73,23 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
 }
 
 impl StoreError {
+    /// Whether the file's content is at fault, rather than a full disk or a missing permission.
+    pub(crate) fn is_damage(&self) -> bool {
+        /// The error of an unreadable sector.
+        const EIO: i32 = 5;
+        match self {
+            Self::Damaged(_) => true,
+            Self::Disk(error) => match &**error {
+                redb::Error::Io(error) => {
+                    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+                        || error.raw_os_error() == Some(EIO)
+                }
+                other => matches!(other, redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_)),
+            },
+            Self::InUse(_) | Self::Format { .. } => false,
+        }
+    }
+
     fn identifier(error: &IdError) -> Self {
         Self::Damaged(error.to_string())
     }
@@ -117,6 +135,18 @@ impl Store {
             database,
             claim_counts: Mutex::default(),
         })
+    }
+
+    /// Verifies the checksums of a store that is not in use, and describes any damage. redb panics on some.
+    pub(crate) fn find_damage(path: &Path) -> Option<String> {
+        let verify = || Ok::<_, StoreError>(Self::open_existing(path)?.database.check_integrity()?);
+        match std::panic::catch_unwind(verify) {
+            Ok(verified) => verified
+                .err()
+                .filter(StoreError::is_damage)
+                .map(|error| error.to_string()),
+            Err(_) => Some("its structure is invalid".to_owned()),
+        }
     }
 
     /// Creates a store on an open database, such as one with a simulated disk.

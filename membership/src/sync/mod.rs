@@ -295,6 +295,11 @@ impl Replicator {
         removed
     }
 
+    /// See [`Replica::retain_removals`].
+    pub(crate) fn retain_removals(&mut self, is_removed: impl Fn(NodeId) -> bool) {
+        self.replica.retain_removals(is_removed);
+    }
+
     /// Handles one event. `now` is monotonic time since an arbitrary start.
     pub fn handle(&mut self, event: Event, now: Duration, rng: &mut dyn RngCore) -> Vec<Effect> {
         match event {

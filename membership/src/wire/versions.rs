@@ -132,6 +132,13 @@ impl Hello {
         Self { wire: versions.pair() }
     }
 
+    /// The sender's process, which follows the hello.
+    pub(crate) fn instance(bytes: &[u8]) -> Option<u64> {
+        postcard::from_bytes::<(Self, u64)>(bytes)
+            .ok()
+            .map(|(_, instance)| instance)
+    }
+
     /// Decodes a peer's hello, ignoring trailing bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Versions> {
         let hello: Self = postcard::from_bytes(bytes).ok()?;

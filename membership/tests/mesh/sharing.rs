@@ -363,6 +363,8 @@ async fn node_refuses_another_nodes_store() {
     std::fs::copy(one.file("store.redb"), two.file("store.redb")).unwrap();
     assert!(matches!(two.try_start().await, Err(StartError::ForeignStore(..))));
     // A store with neither an owner nor records counts as missing.
+    let (one, alone) = Host::start_first("alone").await;
+    alone.shutdown().await;
     std::fs::remove_file(one.file("store.redb")).unwrap();
     disown(&one).unwrap();
     assert!(matches!(one.try_start().await, Err(StartError::NoStore(_))));

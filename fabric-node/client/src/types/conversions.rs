@@ -14,7 +14,9 @@ use super::observe::DecidingRule;
 impl From<WriteError> for ApiError {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::TooLarge(_) | WriteError::NotHere(_) | WriteError::Removed => Self::refused(error.to_string()),
+            WriteError::TooLarge(_) | WriteError::NotHere(_) | WriteError::Removed | WriteError::Superseded(_) => {
+                Self::refused(error.to_string())
+            }
             WriteError::Store(_) => Self::internal(error.to_string()),
             WriteError::Changed(_) => Self::new(Code::PreconditionFailed, error.to_string()),
             WriteError::Closed | WriteError::Clock(_) | WriteError::Leaving => Self::try_again(error.to_string()),

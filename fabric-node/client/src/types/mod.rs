@@ -26,6 +26,7 @@ pub mod nodes;
 mod object;
 pub mod observe;
 pub mod quarantine;
+pub mod recovery;
 pub mod routing;
 pub mod upgrade;
 pub mod version;

@@ -18,4 +18,20 @@ anchor, over the unix socket. It needs all nodes online (remove those that are g
         #[arg(long)]
         finish: bool,
     },
+    /// Bring the cluster back after most anchors are lost for good
+    #[command(after_help = "Examples:
+  fabricctl cluster recover
+  fabricctl cluster recover --yes
+  fabricctl cluster recover --token TOKEN
+
+Without options, it only shows what it would do. Run it with --yes on one surviving host, then with the printed token on each
+other survivor. Running workloads keep their addresses and connections. Do not use it during a network partition.")]
+    Recover {
+        /// Make this node the only anchor, and remove the nodes that do not answer
+        #[arg(long, short)]
+        yes: bool,
+        /// Join the node that has recovered
+        #[arg(long)]
+        token: Option<String>,
+    },
 }

@@ -1,14 +1,36 @@
 //! The `cluster` commands.
 
+use fabric_client::types::recovery::Recovered;
 use fabric_client::types::upgrade::{Upgrade, UpgradeNode};
 use fabric_client::{Client, Error};
 
-use crate::args::ClusterCommand;
 use crate::output::tables::{grid, state};
 
-/// Runs the command and returns the resulting upgrade state.
-pub(super) async fn run(client: &Client, command: ClusterCommand) -> Result<Upgrade, Error> {
-    let ClusterCommand::Upgrade { finish } = command;
+/// Describes a recovery, and the steps that are left.
+pub(super) fn recovery(recovered: &Recovered) -> String {
+    let mut text = match recovered.dry_run {
+        true => "Nothing was changed. With --yes, this node becomes the only anchor, with a new CA.\n",
+        false => "This node is now the only anchor, with a new CA.\n",
+    }
+    .to_owned();
+    for (heading, names) in [
+        ("Nodes that do not answer, and are removed", &recovered.removed),
+        ("Users that need `fabricctl user renew`", &recovered.users),
+        (
+            "Nodes that need `fabricctl cluster recover --token TOKEN`",
+            &recovered.survivors,
+        ),
+    ] {
+        if !names.is_empty() {
+            text += &format!("{heading}: {}\n", names.join(", "));
+        }
+    }
+    text.extend(recovered.token.iter().map(|token| format!("Token: {token}\n")));
+    text
+}
+
+/// Returns the resulting upgrade state.
+pub(super) async fn upgrade(client: &Client, finish: bool) -> Result<Upgrade, Error> {
     match finish {
         false => client.get("/v1/cluster/upgrade").await,
         true => client.post("/v1/cluster/upgrade/finish", &serde_json::json!({})).await,

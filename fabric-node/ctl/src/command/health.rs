@@ -10,14 +10,16 @@ use crate::error::Problem;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Alarms that mean this node cannot forward or accept changes. The others are advisory, or concern other nodes or etcd.
-const BLOCKING_ALARMS: [&str; 9] = [
+/// Alarms that mean this node cannot forward or accept changes. The others are advisory, or concern other nodes.
+const BLOCKING_ALARMS: [&str; 11] = [
     "certificate-expired",
     "clock-off",
+    "cluster-recovered",
     "encryption-failed",
     "node-removed",
     "not-programmed",
     "store-failed",
+    "store-unavailable",
     "takeover-pending",
     "tunnel-address",
     "wire-version-too-old",

@@ -13,6 +13,7 @@ use fabric_client::types::chain::Push;
 use fabric_client::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
 use fabric_client::types::nodes::{NodeDrained, NodeRemoved};
 use fabric_client::types::quarantine::{Quarantined, Released};
+use fabric_client::types::recovery::Recover;
 use fabric_client::types::{
     Applied, Attach, Attached, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer, Release,
     Replicated, Status, Token, TokenRequest, UserInfo, UserRevoked,
@@ -25,9 +26,9 @@ use overlay::text::escape;
 use super::user::{self, Created};
 use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, watch};
 use crate::args::{
-    Api, AttachArgs, CaCommand, Cli, Command, CompareArgs, ConflictsArgs, ConflictsCommand, DiffArgs, EndpointCommand,
-    FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, ListArgs, NamedArgs, NodeCommand, Output, QuarantineCommand,
-    ResolveArgs, RollbackArgs, TokenCommand, UserArgs, UserCommand,
+    Api, AttachArgs, CaCommand, Cli, ClusterCommand, Command, CompareArgs, ConflictsArgs, ConflictsCommand, DiffArgs,
+    EndpointCommand, FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, ListArgs, NamedArgs, NodeCommand, Output,
+    QuarantineCommand, ResolveArgs, RollbackArgs, TokenCommand, UserArgs, UserCommand,
 };
 use crate::error::Problem;
 use crate::output::show::show;
@@ -187,8 +188,16 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             let answer: Released = session.client.delete(&format!("/v1/quarantine/{domain}")).await?;
             session.show(&answer, quarantine::released)
         }
-        Command::Cluster(command) => {
-            let answer = cluster::run(&session.client, command).await?;
+        Command::Cluster(ClusterCommand::Recover { yes, token }) => {
+            let request = Recover { confirm: yes, token };
+            let answer = session.client.post("/v1/cluster/recover", &request).await?;
+            session.show(&answer, |recovered| match request.token {
+                Some(_) => "This node is a member of the recovered cluster.".to_owned(),
+                None => cluster::recovery(recovered),
+            })
+        }
+        Command::Cluster(ClusterCommand::Upgrade { finish }) => {
+            let answer = cluster::upgrade(&session.client, finish).await?;
             session.show(&answer, cluster::table)
         }
         Command::Encryption(command) => {

@@ -92,6 +92,7 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/leave", post(nodes::leave))
         .route("/v1/quarantine", get(quarantine::list))
         .route("/v1/quarantine/{domain}", delete_of(quarantine::release))
+        .route("/v1/cluster/recover", post(nodes::recover))
         .route("/v1/cluster/upgrade", get(upgrade::show))
         .route("/v1/cluster/upgrade/finish", post(upgrade::finish))
         .route("/v1/encryption", get(encryption::show))

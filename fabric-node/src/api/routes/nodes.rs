@@ -1,4 +1,4 @@
-//! The routes for removing and draining nodes.
+//! The routes for removing, recovering and draining nodes.
 //!
 //! Like anchor changes, removal is available only on the unix socket.
 
@@ -7,11 +7,12 @@ use axum::extract::{ConnectInfo, State};
 use axum::http::Uri;
 
 use super::anchors::require_local_user;
-use super::{Daemon, JsonResult, PathParams, query};
+use super::{Daemon, JsonResult, PathParams, RequestBody, query};
 use crate::api::backend::Author;
 use crate::api::types::RemoveQuery;
 use crate::api::types::error::ApiError;
 use crate::api::types::nodes::{NodeDrained, NodeRemoved};
+use crate::api::types::recovery::{Recover, Recovered};
 
 /// Permanently removes a node. It is disconnected, its facts are deleted, and those of its writes that had not reached
 /// a quorum of anchors are discarded. Needs a quorum of anchors.
@@ -36,6 +37,20 @@ pub(super) async fn remove(
 pub(super) async fn leave(State(daemon): Daemon, ConnectInfo(author): ConnectInfo<Author>) -> JsonResult<NodeRemoved> {
     require_local_user(&author)?;
     daemon.leave(&author).await.map(Json)
+}
+
+/// Recovers from a lost quorum: makes this node the only anchor, or joins a node that has done so. Unix socket only.
+#[utoipa::path(post, path = "/v1/cluster/recover", request_body = Recover,
+    responses((status = 200, body = Recovered), (status = 403, body = ApiError),
+        (status = 409, body = ApiError, description = "a quorum answers, or the token is refused"),
+        (status = 503, body = ApiError, description = "the token's node does not answer")))]
+pub(super) async fn recover(
+    State(daemon): Daemon,
+    ConnectInfo(author): ConnectInfo<Author>,
+    body: RequestBody,
+) -> JsonResult<Recovered> {
+    require_local_user(&author)?;
+    daemon.recover(&author, body.json()?).await.map(Json)
 }
 
 /// Hands a node's gateways over to other nodes.

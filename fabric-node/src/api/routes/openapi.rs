@@ -56,6 +56,7 @@ use crate::api::types::kinds;
         nodes::leave,
         quarantine::list,
         quarantine::release,
+        nodes::recover,
         upgrade::show,
         upgrade::finish,
         encryption::show,

@@ -111,6 +111,17 @@ impl AcceptorState {
         }
     }
 
+    /// Adopts another anchor's promise and accept if they are later, as if the same requests had arrived here.
+    pub(crate) fn merge(&mut self, other: Self) {
+        if other.version > self.version {
+            *self = other;
+        } else if other.version == self.version {
+            self.promised = self.promised.max(other.promised);
+            let both = self.accepted.take().into_iter().chain(other.accepted);
+            self.accepted = both.max_by_key(|(ballot, _)| *ballot);
+        }
+    }
+
     fn promise(&mut self, ballot: Ballot, proposer: NodeId) -> Reply {
         if ballot.by != proposer {
             return Reply::Refused("the ballot is another node's".to_owned());

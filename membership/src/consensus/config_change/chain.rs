@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use super::cluster_config::Recovery;
 use super::{ClusterConfig, DecidedChange, encoded};
 use crate::record::Digest;
 use crate::wire::versions::FIRST;
@@ -47,11 +48,13 @@ pub struct StoredChain {
     steps: Vec<DecidedChange>,
     /// The wire version at the base.
     wire: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery: Option<Recovery>,
 }
 
 impl<'de> Deserialize<'de> for StoredChain {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_struct("Kept", &["base", "steps", "wire"], StoredChainVisitor)
+        deserializer.deserialize_struct("Kept", &["base", "steps", "wire", "recovery"], StoredChainVisitor)
     }
 }
 
@@ -70,8 +73,15 @@ impl<'de> de::Visitor<'de> for StoredChainVisitor {
         let steps = parts.next_element()?.ok_or_else(missing(1))?;
         // Default to the first wire version: a release that omits this field cannot have raised the version.
         let wire = parts.next_element().ok().flatten().unwrap_or(FIRST);
-        let base = base.with_wire(wire);
-        Ok(StoredChain { base, steps, wire })
+        let recovery: Option<Recovery> = parts.next_element().ok().flatten().flatten();
+        let mut base = base.with_wire(wire);
+        base.recovery = recovery.clone().unwrap_or_default();
+        Ok(StoredChain {
+            base,
+            steps,
+            wire,
+            recovery,
+        })
     }
 }
 
@@ -108,6 +118,7 @@ impl Chain {
             base: self.base.clone(),
             steps: self.steps.clone(),
             wire: self.base.wire(),
+            recovery: (self.base.recovered_at() > 0).then(|| self.base.recovery.clone()),
         }
     }
 

@@ -17,6 +17,8 @@ use crate::wire::versions::FIRST;
 
 /// Anchor lists retained, including the current one. Claims acknowledged under them remain valid.
 const LISTS_MAX: usize = 64;
+/// The versions that a recovery skips, so that it is later than any change that only the lost anchors know.
+const RECOVERY_GAP: u64 = 1000;
 /// The number of anchors that a cluster grows to automatically.
 pub(crate) const DEFAULT_ANCHORS: usize = 3;
 
@@ -58,6 +60,18 @@ pub struct ClusterConfig {
     /// The wire version that all members support. It is serialized separately, in [`super::Kept`].
     #[serde(skip, default = "first_wire")]
     wire: u16,
+    /// Also serialized separately.
+    #[serde(skip)]
+    pub(super) recovery: Recovery,
+}
+
+/// What recoveries from a lost quorum have left in the configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recovery {
+    /// The version that the latest one made, or 0.
+    version: u64,
+    /// The nodes that were removed because they did not answer. The claims that they acknowledged stay valid.
+    lost: BTreeSet<NodeId>,
 }
 
 fn first_wire() -> u16 {
@@ -128,7 +142,42 @@ impl ClusterConfig {
             removed: BTreeMap::new(),
             grown: false,
             wire: FIRST,
+            recovery: Recovery::default(),
         })
+    }
+
+    /// The configuration after a recovery, with one anchor and one root. No quorum signs it, so it begins a new chain.
+    pub(crate) fn recovered(&self, key: [u8; 32], root: Bytes, lost: Vec<Removal>) -> Self {
+        let version = self.version.saturating_add(RECOVERY_GAP);
+        let mut after = Self {
+            version,
+            digest: Digest::of(&[b"fabric recovery\0", &self.digest.0, &root]),
+            roots: vec![root],
+            anchors: vec![AnchorEntry {
+                node: NodeId::of_key(&key),
+                key,
+                since: version,
+            }],
+            grown: false,
+            ..self.clone()
+        };
+        after.recovery.version = version;
+        after.recovery.lost.extend(lost.iter().map(|removal| removal.node));
+        after
+            .removed
+            .extend(lost.into_iter().map(|removal| (removal.node, removal)));
+        after.record_anchor_list();
+        after
+    }
+
+    /// The version that the latest recovery made, or 0.
+    pub(crate) fn recovered_at(&self) -> u64 {
+        self.recovery.version
+    }
+
+    /// Whether an operator has removed the node, rather than a recovery.
+    pub(crate) fn is_removed_for_good(&self, node: NodeId) -> bool {
+        self.removed.contains_key(&node) && !self.recovery.lost.contains(&node)
     }
 
     /// The configuration's version.
@@ -193,8 +242,9 @@ impl ClusterConfig {
     /// Whether the retained anchor lists show an operator's choice: more anchors than the default, or a member that
     /// was dropped from the list.
     pub(crate) fn has_chosen_anchors(&self) -> bool {
-        let mut former = self.lists.iter().flat_map(|list| &list.nodes);
-        self.lists.iter().any(|list| list.nodes.len() > DEFAULT_ANCHORS)
+        let mut lists = self.lists.iter().filter(|list| list.version >= self.recovery.version);
+        let mut former = lists.clone().flat_map(|list| &list.nodes);
+        lists.any(|list| list.nodes.len() > DEFAULT_ANCHORS)
             || former.any(|node| self.anchor(*node).is_none() && !self.removed.contains_key(node))
     }
 
@@ -213,7 +263,7 @@ impl ClusterConfig {
             nodes
                 .iter()
                 .copied()
-                .filter(|id| !self.removed.contains_key(id))
+                .filter(|id| !self.is_removed_for_good(*id))
                 .collect()
         };
         let earlier = lists.map(|list| PreviousAnchors {
@@ -262,6 +312,10 @@ impl ClusterConfig {
             ConfigAction::AddRoot(root) => after.roots.push(root.clone()),
             ConfigAction::DropRoot(digest) => after.roots.retain(|root| root_digest(root) != *digest),
             ConfigAction::RaiseWire(version) => after.raise_wire(*version)?,
+            ConfigAction::Readmit(node) => {
+                after.recovery.lost.take(node).ok_or(InvalidChange::Removed(*node))?;
+                after.removed.remove(node);
+            }
         }
         after.check_roots(self, &change.act)?;
         Ok(after)

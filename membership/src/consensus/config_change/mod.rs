@@ -63,6 +63,8 @@ pub enum ConfigAction {
     DropRoot(Digest),
     /// Raises the cluster's wire version by one, to this value.
     RaiseWire(u16),
+    /// Takes back the removal of a node that a recovery took for lost.
+    Readmit(NodeId),
 }
 
 impl ConfigAction {

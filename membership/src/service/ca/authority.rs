@@ -80,7 +80,7 @@ fn key_matches_certificate(files: &AuthorityFiles) -> bool {
     pki::root_key(&files.certificate).is_ok_and(|key| key == files.key.public())
 }
 
-fn restore_stored(cluster: ClusterId, files: AuthorityFiles) -> StoredAuthority {
+pub(crate) fn restore_stored(cluster: ClusterId, files: AuthorityFiles) -> StoredAuthority {
     StoredAuthority {
         binding: files.made_for,
         authority: Arc::new(Authority::restore(cluster, files.key, files.certificate)),
@@ -277,7 +277,9 @@ pub(crate) fn install(state: &State, files: AuthorityFiles) -> Result<(), String
 /// Deletes all CA keys. Called on nodes that are not anchors.
 pub(crate) fn delete_all_keys(state: &State) -> Result<(), String> {
     let _one_at_a_time = lock(&state.authority_lock);
-    if state.authorities().is_empty() {
+    // A recovery may have made it one since the caller has checked.
+    let is_anchor = state.roster().config().anchor(state.id()).is_some();
+    if state.authorities().is_empty() || is_anchor && !state.is_removed() {
         return Ok(());
     }
     state.data_dir.drop_authorities().map_err(|error| error.to_string())?;

@@ -10,14 +10,15 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 
 use super::authority;
+use crate::consensus::config_change::ConfigAction;
 use crate::id::{Label, NodeId};
 use crate::join::token::{CreateError, Redeemed, Secret, Token, TokenId, Tokens};
-use crate::join::{AnchorReferral, Applicant, Denied, Enrollment, RenewalResponse};
+use crate::join::{AnchorReferral, Applicant, Denied, Enrollment, RecoveryNotice, RenewalResponse};
 use crate::mesh::Mesh;
 use crate::pki::Authority;
 use crate::record::node::Cluster;
 use crate::service::TokenError;
-use crate::service::cluster::{capacity, maintenance};
+use crate::service::cluster::{capacity, maintenance, reconfigure};
 use crate::service::rpc::{self, Request};
 use crate::service::shared::disk::DiskError;
 use crate::service::shared::state::State;
@@ -41,6 +42,9 @@ const NO_ANCHOR: &str = "the host where the token was made is no longer an ancho
 
 /// Creates a join token and returns its text form.
 pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<String, TokenError> {
+    if let Some(notice) = state.superseded() {
+        return Err(TokenError::Superseded(notice.to_string()));
+    }
     let (cluster, authority) = wait_for_authority(state).await?;
     let (id, secret) = (TokenId(rand::random()), Secret(rand::random()));
     let own = state.id();
@@ -134,6 +138,9 @@ impl Enrollment for EnrollmentService {
     }
 
     fn renew(&self, key: &[u8; 32], since: u64) -> Result<RenewalResponse, Denied> {
+        if let Some(notice) = recovery_notice(&self.state, NodeId::of_key(key), since) {
+            return Err(Denied::Superseded(notice));
+        }
         if let Some(anchors) = redirect_to_anchors(&self.state, key, since) {
             return Err(Denied::NoAnchor(Box::new(anchors)));
         }
@@ -160,6 +167,9 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
             "it does not hold the cluster's CA key yet, try again".to_owned(),
         ));
     }
+    if state.superseded().is_some() {
+        return Err(Denied::Failed(NO_ANCHOR.to_owned()));
+    }
     let agreed_on = state.roster().config().wire();
     if let Err(apart) = state.wire.common(applicant.wire, agreed_on) {
         let why = format!(
@@ -175,6 +185,10 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
         return Ok(certificate);
     }
     wait_for_quorum(&state, mesh, &cluster, node, &applicant.name).await?;
+    if state.roster().config().removed().contains_key(&node) {
+        let readmitted = reconfigure::decide(&state, mesh, ConfigAction::Readmit(node)).await;
+        readmitted.map_err(|error| Denied::Failed(error.to_string()))?;
+    }
     let decided = disk.run(move |store| redeem_and_issue(&state, store, &applicant)).await;
     decided.unwrap_or_else(|error| Err(Denied::Failed(error.to_string())))
 }
@@ -196,7 +210,7 @@ fn precheck(state: &State, store: &Store, applicant: &Applicant) -> Result<Resul
 fn redeem(state: &State, tokens: &Tokens, applicant: &Applicant, now: Duration) -> Result<Redeemed, Denied> {
     let redeemed = tokens.redeem(applicant.token, &applicant.secret, &applicant.key, now)?;
     let node = NodeId::of_key(&applicant.key);
-    match state.roster().config().removed().contains_key(&node) {
+    match state.roster().config().is_removed_for_good(node) {
         true => Err(Denied::Removed(node)),
         false => Ok(redeemed),
     }
@@ -287,6 +301,21 @@ fn redeem_and_issue(state: &State, store: &Store, applicant: &Applicant) -> Resu
     Ok(issued)
 }
 
+/// For a node whose configuration, of version `since`, is from before a recovery.
+fn recovery_notice(state: &State, node: NodeId, since: u64) -> Option<RecoveryNotice> {
+    let roster = state.roster();
+    let config = roster.config();
+    let is_removed = config.removed().contains_key(&node);
+    let anchor = config
+        .anchors()
+        .iter()
+        .find_map(|anchor| roster.record(anchor.node))?
+        .name
+        .clone();
+    let is_known = roster.has(node) || is_removed && !config.is_removed_for_good(node);
+    (is_known && since < config.recovered_at()).then_some(RecoveryNotice { anchor, is_removed })
+}
+
 /// If this node is not an anchor, returns the configuration changes and addresses that lead a member to the anchors.
 fn redirect_to_anchors(state: &State, key: &[u8; 32], since: u64) -> Option<AnchorReferral> {
     if maintenance::key_of(state, NodeId::of_key(key)) != Some(*key) {
@@ -343,7 +372,7 @@ fn check_name_and_capacity(
 ) -> Result<(), Denied> {
     let roster = state.roster();
     let removed = roster.config().removed();
-    if removed.contains_key(&node) {
+    if roster.config().is_removed_for_good(node) {
         return Err(Denied::Removed(node));
     }
     let promised: BTreeMap<_, _> = tokens

@@ -17,7 +17,7 @@ use crate::consensus::config_change::AnchorEntry;
 use crate::counter::Counter;
 use crate::id::NodeId;
 use crate::join::renewal_schedule::{AnchorConnectivity, CurrentCertificate, RenewalReason, RenewalSchedule};
-use crate::join::{self, Denied, JoinError};
+use crate::join::{self, Denied, JoinError, RenewalResponse};
 use crate::mesh::{Mesh, WeakMesh};
 use crate::pki::Leaf;
 use crate::service::Member;
@@ -94,11 +94,15 @@ pub(crate) fn current_certificate(state: &State) -> CurrentCertificate {
 
 fn connectivity(state: &State, mesh: &Mesh) -> AnchorConnectivity {
     let anchors = other_anchors(state);
-    let refused = [Counter::RefusedCertificate, Counter::RefusedByPeer];
     AnchorConnectivity {
         connected: anchors.is_empty() || anchors.iter().any(|anchor| mesh.is_connected(anchor.node)),
-        refusals: refused.map(|counter| state.counters.value(counter)).iter().sum(),
+        refusals: refusals(state),
     }
+}
+
+/// How often this node or a peer has refused the other's certificate.
+pub(crate) fn refusals(state: &State) -> u64 {
+    state.counters.value(Counter::RefusedCertificate) + state.counters.value(Counter::RefusedByPeer)
 }
 
 /// The other anchors, in random order.
@@ -184,40 +188,60 @@ async fn renew_via_listener(
     listener: &JoinListener,
     hints: &mut BTreeMap<NodeId, Vec<SocketAddr>>,
 ) -> Result<(), String> {
+    let hinted = hints.get(&listener.node).cloned().unwrap_or_default();
+    match ask_listener(state, mesh, &listener.key, &hinted).await {
+        Ok(renewed) => {
+            reconfigure::learn(state, &renewed.decrees).await;
+            // The configuration changes may have replaced the roots.
+            apply_roots(state, mesh);
+            install(state, mesh, renewed.certificate).await
+        }
+        Err(JoinError::Denied(Denied::NoAnchor(anchors))) => {
+            reconfigure::learn(state, &anchors.decrees).await;
+            apply_roots(state, mesh);
+            *hints = anchors.addresses;
+            Err("it is not an anchor".to_owned())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Sends a renewal request to the member with this key, at the first of its addresses that answers.
+pub(crate) async fn ask_listener(
+    state: &State,
+    mesh: &Mesh,
+    key: &[u8; 32],
+    hints: &[SocketAddr],
+) -> Result<RenewalResponse, JoinError> {
+    let node = NodeId::of_key(key);
     let (cluster, since, mut addresses) = {
         let roster = state.roster();
-        let addresses = roster.record(listener.node).map(|record| record.addresses.clone());
-        let config = roster.config();
-        (config.cluster().id, config.version(), addresses.unwrap_or_default())
+        let addresses = roster.record(node).map(|record| record.addresses.clone());
+        (
+            roster.cluster().id,
+            roster.config().version(),
+            addresses.unwrap_or_default(),
+        )
     };
-    addresses.extend(hints.get(&listener.node).into_iter().flatten());
-    let client = join::renewal_client_config(cluster, &listener.key).map_err(|error| error.to_string())?;
+    for hint in hints
+        .iter()
+        .chain(state.data_dir.seeds().get(&node).into_iter().flatten())
+    {
+        addresses.extend((!addresses.contains(hint)).then_some(*hint));
+    }
+    let client = join::renewal_client_config(cluster, key)?;
     let mut why = "no address of it is known".to_owned();
     for address in addresses {
         let asked = async {
-            let connection = mesh
-                .connect(client.clone(), address, listener.node, cluster)
-                .await
-                .map_err(JoinError::Unreachable)?;
-            join::renew(&connection, &state.key, since).await
+            let connection = mesh.connect(client.clone(), address, node, cluster).await;
+            join::renew(&connection.map_err(JoinError::Unreachable)?, &state.key, since).await
         };
         match asked.await {
-            Ok(renewed) => {
-                reconfigure::learn(state, &renewed.decrees).await;
-                // The configuration changes may have replaced the roots.
-                apply_roots(state, mesh);
-                return install(state, mesh, renewed.certificate).await;
-            }
-            Err(JoinError::Denied(Denied::NoAnchor(anchors))) => {
-                reconfigure::learn(state, &anchors.decrees).await;
-                apply_roots(state, mesh);
-                *hints = anchors.addresses;
-                return Err("it is not an anchor".to_owned());
-            }
+            answer @ (Ok(_) | Err(JoinError::Denied(_))) => return answer,
             Err(error) => why = format!("{address}: {error}"),
         }
     }
-    Err(why)
+    Err(JoinError::Unreachable(why))
 }
 
 async fn handle_response(
@@ -235,7 +259,7 @@ async fn handle_response(
 }
 
 /// Verifies a certificate, writes it to disk, starts using it and publishes it.
-async fn install(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(), String> {
+pub(crate) async fn install(state: &Arc<State>, mesh: &Mesh, certificate: Bytes) -> Result<(), String> {
     let checked = state.trust.roots().check(&certificate, wallclock::since_epoch());
     let leaf: Leaf = checked.map_err(|error| error.to_string())?;
     if leaf.key != state.key.public() {

@@ -1,10 +1,11 @@
 //! The task that stores, publishes and maintains the cluster configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{handover, reconfigure};
 use crate::consensus::config_change::{ConfigAction, DEFAULT_ANCHORS};
@@ -16,6 +17,7 @@ use crate::record::{BATCH_RECORDS_MAX, Digest, Key};
 use crate::service::FactWrite;
 use crate::service::ca::authority;
 use crate::service::records::writing;
+use crate::service::recovery::damaged_store;
 use crate::service::shared::roster::change_fact;
 use crate::service::shared::state::State;
 
@@ -29,6 +31,11 @@ const HANDOVER_ALARM_TICKS: u32 = 30;
 #[derive(Debug, Default)]
 struct Maintenance {
     persisted: Option<Digest>,
+    /// The configuration and the members' addresses that the bootstrap file has.
+    saved: (Digest, BTreeMap<NodeId, Vec<SocketAddr>>),
+    /// The version of the member list at the last comparison with `saved`.
+    compared: Option<u64>,
+    first_round: Option<Instant>,
     /// Removed nodes whose claims have been released.
     released: BTreeSet<NodeId>,
     grow_cooldown: u32,
@@ -57,6 +64,15 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
 impl Maintenance {
     async fn round(&mut self, state: &Arc<State>, mesh: &Mesh) {
         self.persist_config(state).await;
+        alarm_on_error(state, "store-failed", self.save_bootstrap(state).await);
+        mesh.set_seeds(state.data_dir.seeds());
+        let has_settled = self.first_round.get_or_insert_with(Instant::now).elapsed() >= damaged_store::SETTLE_TIME;
+        if state.has_lost_votes()
+            && has_settled
+            && let Err(why) = damaged_store::restore_votes(state, mesh).await
+        {
+            tracing::debug!("cannot restore this node's votes: {why}");
+        }
         let anchors = state.roster().cluster().anchors.nodes.clone();
         state.set_rejected_as_removed(mesh.is_refused_as_removed_by(&anchors));
         let anchor = state.roster().config().anchor(state.id()).is_some();
@@ -87,7 +103,27 @@ impl Maintenance {
         self.grow_anchor_list(state, mesh).await;
     }
 
-    async fn persist_config(&mut self, state: &State) {
+    /// Keeps the bootstrap file current, so that the node finds its peers even if the store is damaged.
+    async fn save_bootstrap(&mut self, state: &State) -> Result<(), String> {
+        let version = Some(*state.members_changed.borrow());
+        if self.compared == version {
+            return Ok(());
+        }
+        let digest = state.roster().config().digest();
+        let current = (digest, state.roster().addresses());
+        if self.saved != current {
+            let (data_dir, bootstrap) = (state.data_dir.clone(), state.roster().bootstrap());
+            // The store thread has ended when a shutdown returns, so this cannot follow a reset.
+            let written = state.disk.run(move |_| Ok(data_dir.store_bootstrap(&bootstrap))).await;
+            written
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?;
+        }
+        (self.saved, self.compared) = (current, version);
+        Ok(())
+    }
+
+    async fn persist_config(&mut self, state: &Arc<State>) {
         let digest = state.roster().config().digest();
         if self.persisted == Some(digest) {
             return;

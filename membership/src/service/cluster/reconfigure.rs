@@ -158,10 +158,26 @@ fn write(store: &Store, key: &[u8], value: &impl serde::Serialize) -> Result<(),
     store.put(TABLE, key, &bytes)
 }
 
-/// Syncs the configuration chain to disk.
-pub(crate) async fn persist(state: &State) -> Result<(), DiskError> {
-    let kept = state.roster().chain().to_stored();
-    state.disk.run(move |store| write(store, CHAIN, &kept)).await
+pub(crate) fn write_chain(store: &Store, chain: &StoredChain) -> Result<(), StoreError> {
+    write(store, CHAIN, chain)
+}
+
+pub(crate) fn read_acceptor(store: &Store) -> Result<AcceptorState, StoreError> {
+    Ok(read(store, ACCEPTOR_STATE)?.unwrap_or_default())
+}
+
+pub(crate) fn write_acceptor(store: &Store, acceptor: &AcceptorState) -> Result<(), StoreError> {
+    write(store, ACCEPTOR_STATE, acceptor)
+}
+
+/// Syncs the configuration chain to disk. It is read on the store thread, so that it cannot overwrite a later one.
+pub(crate) async fn persist(state: &Arc<State>) -> Result<(), DiskError> {
+    let shared = state.clone();
+    let write = move |store: &Store| {
+        let chain = shared.roster().chain().to_stored();
+        write_chain(store, &chain)
+    };
+    state.disk.run(write).await
 }
 
 /// Raises an alarm if the received changes revealed a fork of the configuration chain.
@@ -192,19 +208,20 @@ pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> 
         learn(state, changes).await;
         return Ok(Reply::Learned);
     }
+    state.check_may_vote()?;
     let holder = state.clone();
     let answered = move |store: &Store| {
         if changes_list(&holder, &request) && handover::granting_list(&holder).is_none() {
             return Ok(Reply::Refused(HANDOVER_PENDING.to_owned()));
         }
-        let mut ledger: AcceptorState = read(store, ACCEPTOR_STATE)?.unwrap_or_default();
+        let mut ledger = read_acceptor(store)?;
         let before = ledger.clone();
         let answer = {
             let roster = holder.roster();
             ledger.handle(roster.chain(), &holder.key, from, &request)
         };
         if ledger != before {
-            write(store, ACCEPTOR_STATE, &ledger)?;
+            write_acceptor(store, &ledger)?;
         }
         Ok(answer)
     };
@@ -219,7 +236,10 @@ fn changes_list(state: &State, request: &Asked) -> bool {
     match &change.act {
         ConfigAction::AddAnchor(_) | ConfigAction::DropAnchor(_) => true,
         ConfigAction::Remove(removal) => state.roster().config().anchor(removal.node).is_some(),
-        ConfigAction::AddRoot(_) | ConfigAction::DropRoot(_) | ConfigAction::RaiseWire(_) => false,
+        ConfigAction::AddRoot(_)
+        | ConfigAction::DropRoot(_)
+        | ConfigAction::RaiseWire(_)
+        | ConfigAction::Readmit(_) => false,
     }
 }
 

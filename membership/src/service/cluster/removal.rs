@@ -224,6 +224,9 @@ pub(crate) async fn apply(state: &State, now: Duration) -> BTreeSet<Scope> {
         let roster = state.roster();
         roster.config().removed().values().cloned().collect()
     };
+    state
+        .core()
+        .retain_removals(|node| known.binary_search_by_key(&node, |removal| removal.node).is_ok());
     let mut changed = BTreeSet::new();
     for removal in known {
         // A removed node keeps its state. Peers ignore it, and its workloads run until the host is reset.

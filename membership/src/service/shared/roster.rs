@@ -59,6 +59,12 @@ impl Roster {
         }
     }
 
+    /// Switches to the configuration of a recovery. The next refresh updates the members.
+    pub(crate) fn replace(&mut self, bootstrap: Bootstrap, chain: Chain) {
+        self.cluster = chain.current().cluster();
+        (self.bootstrap, self.chain) = (bootstrap, chain);
+    }
+
     /// Updates the configuration and the members from the system scope.
     pub(crate) fn refresh(&mut self, replica: &Replica) -> Refreshed {
         let decrees = self.learn_all(&published_changes(replica));

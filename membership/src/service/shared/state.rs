@@ -17,6 +17,7 @@ use super::roster::Roster;
 use super::trust::Trust;
 use crate::counter::Counters;
 use crate::id::{NodeId, Scope};
+use crate::join::RecoveryNotice;
 use crate::liveness::clock_skew::SkewEstimator;
 use crate::liveness::health::Health;
 use crate::pki::identity::NodeKey;
@@ -88,6 +89,9 @@ pub(crate) struct State {
     pub(crate) stop: CancellationToken,
     /// An anchor rejects this node as removed, though the configuration change may not have arrived.
     rejected_as_removed: AtomicBool,
+    /// The store was replaced, and lacks this node's votes as an anchor.
+    pub(crate) votes_lost: AtomicBool,
+    superseded: Mutex<Option<RecoveryNotice>>,
     /// An anchor confirmed this node's leave request.
     left: AtomicBool,
     /// The anchor that is removing this node, and the time until which object writes are suspended.
@@ -144,6 +148,7 @@ pub(crate) struct Parts {
     pub(crate) certificate_life: Duration,
     pub(crate) authorities: Vec<StoredAuthority>,
     pub(crate) handover_version: Option<u64>,
+    pub(crate) votes_lost: bool,
     pub(crate) disk: Disk,
     pub(crate) handler: CallHandler,
     pub(crate) commands: mpsc::Sender<Command>,
@@ -169,6 +174,7 @@ impl State {
             certificate_life,
             authorities,
             handover_version: seated,
+            votes_lost,
             disk,
             handler,
             commands,
@@ -194,6 +200,8 @@ impl State {
             invalidated: Mutex::default(),
             handover_version: Mutex::new(seated),
             rejected_as_removed: AtomicBool::new(false),
+            votes_lost: votes_lost.into(),
+            superseded: Mutex::default(),
             left: AtomicBool::new(false),
             suspended: Mutex::default(),
             disk,
@@ -348,6 +356,27 @@ impl State {
     pub(crate) fn is_removed(&self) -> bool {
         let is_notified = self.rejected_as_removed.load(Ordering::Relaxed) || self.left.load(Ordering::Relaxed);
         is_notified || self.roster().is_removed()
+    }
+
+    /// A member's report that the cluster was recovered without this node.
+    pub(crate) fn superseded(&self) -> Option<RecoveryNotice> {
+        lock(&self.superseded).clone()
+    }
+
+    pub(crate) fn set_superseded(&self, notice: Option<RecoveryNotice>) {
+        *lock(&self.superseded) = notice;
+    }
+
+    pub(crate) fn has_lost_votes(&self) -> bool {
+        self.votes_lost.load(Ordering::SeqCst)
+    }
+
+    /// Fails if this node must not vote, even though its configuration may list it as an anchor.
+    pub(crate) fn check_may_vote(&self) -> Result<(), String> {
+        if self.has_lost_votes() {
+            return Err("this anchor's store was damaged, and it has yet to copy the votes of the others".to_owned());
+        }
+        self.superseded().map_or(Ok(()), |notice| Err(notice.to_string()))
     }
 
     /// Records that this node's leave request succeeded.

@@ -8,16 +8,19 @@
 //! | `node.json` | [`Manifest`]: the identities of the node, its cluster and its machine |
 //! | `node.key` | the node's key, PKCS#8 PEM |
 //! | `node.der` | its certificate |
-//! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes at the time of setup |
+//! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes, for a start with an empty store |
+//! | `seeds.bin` | the addresses from the last token that a member was given |
 //! | `authority.key`, `authority.der` | the cluster's CA, on anchors only |
 //! | `authority-2.key`, `authority-2.der` | a further CA, during and after a rotation; up to 9 slots |
 //! | `authority.for`, `authority-2.for` | the anchors and roots that a CA prepared for a rotation is bound to |
 //! | `generation` | the gossip generation of the last start |
 //! | `store.redb` | the records |
+//! | `store.redb.damaged`, `store.incomplete` | a store that was set aside; a marker until its replacement has the records |
 //! | `setup.lock` | locked while `init` or `join` runs |
 //! | `settings.toml` | the flags given to `init` or `join`; managed by the daemon |
 
 mod authorities;
+mod recovery;
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write as _};
@@ -112,7 +115,7 @@ impl Manifest {
 pub(crate) struct Bootstrap {
     /// The cluster record.
     pub(crate) cluster: Cluster,
-    /// The nodes known at setup.
+    /// The members.
     pub(crate) nodes: Vec<(NodeId, NodeRecord)>,
     /// The chain of configuration changes. `None` on the first node of a cluster created by an older release.
     pub(crate) decrees: Option<StoredChain>,
@@ -192,7 +195,7 @@ impl DataDir {
         }))
     }
 
-    /// Reads the cluster state saved at setup.
+    /// Reads the saved cluster state.
     pub(crate) fn bootstrap(&self) -> Result<Bootstrap, DataDirError> {
         let bytes = self.required(BOOTSTRAP)?;
         let unchained = || postcard::from_bytes::<LegacyBootstrap>(&bytes).map(Bootstrap::from);
@@ -231,8 +234,7 @@ impl DataDir {
     pub(crate) fn create_node(&self, files: &NodeFiles) -> Result<(), DataDirError> {
         self.write_key(KEY, &files.key)?;
         self.write(CERTIFICATE, &files.certificate)?;
-        let bootstrap = postcard::to_stdvec(&files.bootstrap).map_err(|error| self.damaged(BOOTSTRAP, error))?;
-        self.write(BOOTSTRAP, &bootstrap)?;
+        self.store_bootstrap(&files.bootstrap)?;
         // An interrupted `init` may have left an unused CA.
         self.drop_authorities()?;
         for authority in &files.authorities {
@@ -243,6 +245,15 @@ impl DataDir {
             fs::rename(self.temp_store_path(), self.store()).map_err(io)?;
         }
         self.write_manifest(&files.manifest)
+    }
+
+    /// Writes the file, unless it has this content.
+    pub(crate) fn store_bootstrap(&self, bootstrap: &Bootstrap) -> Result<(), DataDirError> {
+        let bytes = postcard::to_stdvec(bootstrap).map_err(|error| self.damaged(BOOTSTRAP, error))?;
+        if self.read(BOOTSTRAP)?.as_ref() == Some(&bytes) {
+            return Ok(());
+        }
+        self.write(BOOTSTRAP, &bytes)
     }
 
     fn write_manifest(&self, manifest: &Manifest) -> Result<(), DataDirError> {
@@ -304,7 +315,10 @@ impl DataDir {
             self.remove(&temp_name(name))?;
         }
         self.drop_authorities()?;
-        for name in [CERTIFICATE, BOOTSTRAP, GENERATION, STORE, LOCK] {
+        for name in [CERTIFICATE, BOOTSTRAP, GENERATION, STORE, LOCK]
+            .into_iter()
+            .chain(recovery::FILES)
+        {
             self.remove(name)?;
             self.remove(&temp_name(name))?;
         }

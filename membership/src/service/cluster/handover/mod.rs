@@ -55,6 +55,7 @@ fn completed_version(own: NodeId, config: &ClusterConfig, copied: Option<u64>) -
 /// The anchor list under which this node may acknowledge claims; `None` if it is not an anchor or the handover is
 /// pending. Call it on the store thread together with the grant, so that the ledger cannot be copied in between.
 pub(crate) fn granting_list(state: &State) -> Option<u64> {
+    state.check_may_vote().ok()?;
     let roster = state.roster();
     let config = roster.config();
     let current = config.lists().last()?;
@@ -67,20 +68,21 @@ fn may_serve_ledger(state: &State, list: u64) -> bool {
     let roster = state.roster();
     let config = roster.config();
     let replaced = config.lists().last().is_some_and(|current| current.version > list);
-    replaced && completed_version(state.id(), config, state.handover_version()) >= Some(list)
+    replaced && !state.has_lost_votes() && completed_version(state.id(), config, state.handover_version()) >= Some(list)
 }
 
-/// Serves one page of the ledger to another anchor.
+/// Serves one page of the ledger to another anchor. With `is_current`, that anchor restores its own, so the list is in use.
 pub(crate) async fn serve_page(
     state: &Arc<State>,
     from: NodeId,
     list: u64,
+    is_current: bool,
     after: Option<(String, String)>,
 ) -> Result<Page, String> {
     rpc::check_anchor(state, from)?;
     let holder = state.clone();
     let read = move |store: &Store| {
-        if !may_serve_ledger(&holder, list) {
+        if !(may_serve_ledger(&holder, list) || is_current && granting_list(&holder) == Some(list)) {
             return Ok(None);
         }
         store.claims(after, PAGE_ROWS).map(Some)
@@ -112,10 +114,36 @@ pub(crate) async fn run_pending(state: &Arc<State>, mesh: &Mesh) -> Result<(), S
 }
 
 async fn copy_ledgers(state: &Arc<State>, mesh: &Mesh, before: &AnchorList, version: u64) -> Result<(), String> {
+    let (rows, shared) = (fetch_ledgers(state, mesh, before, false).await?, state.clone());
+    let install = move |store: &Store| match shared.handover_version() < Some(version) {
+        true => install_ledger(&shared, store, &rows, version),
+        // A recovery has come first.
+        false => Ok(()),
+    };
+    state.disk.run(install).await.map_err(|error| error.to_string())?;
+    tracing::info!(version, "claim ledger handover completed");
+    Ok(())
+}
+
+/// Replaces the ledger, and marks the handover to a list as complete. Call it on the store thread.
+pub(crate) fn install_ledger(state: &State, store: &Store, rows: &[ClaimRow], list: u64) -> Result<(), StoreError> {
+    let mark = postcard::to_stdvec(&list).map_err(std::io::Error::other)?;
+    store.replace_ledger(rows, TABLE, VERSION_KEY, &mark)?;
+    state.set_handover_version(list);
+    Ok(())
+}
+
+/// The claims that a list may have granted.
+pub(crate) async fn fetch_ledgers(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    before: &AnchorList,
+    is_current: bool,
+) -> Result<Vec<ClaimRow>, String> {
     let mut ledgers = Vec::new();
     let mut why = String::new();
     for anchor in &before.nodes {
-        match fetch_ledger(state, mesh, *anchor, before.version).await {
+        match fetch_ledger(state, mesh, *anchor, before.version, is_current).await {
             Ok(ledger) => ledgers.push(ledger),
             Err(error) => why = format!("{anchor}: {error}"),
         }
@@ -125,24 +153,22 @@ async fn copy_ledgers(state: &Arc<State>, mesh: &Mesh, before: &AnchorList, vers
     // An anchor may have served its ledger before releasing the claims of removed nodes.
     let out = state.roster().removed_nodes();
     rows.retain(|row| !out.contains(&row.holder));
-    let mark = postcard::to_stdvec(&version).map_err(|error| error.to_string())?;
-    let holder = state.clone();
-    // Install the ledger and mark the handover complete in a single job on the store thread.
-    let kept = move |store: &Store| -> Result<(), StoreError> {
-        store.replace_ledger(&rows, TABLE, VERSION_KEY, &mark)?;
-        holder.set_handover_version(version);
-        Ok(())
-    };
-    state.disk.run(kept).await.map_err(|error| error.to_string())?;
-    tracing::info!(version, "claim ledger handover completed");
-    Ok(())
+    Ok(rows)
 }
 
-async fn fetch_ledger(state: &Arc<State>, mesh: &Mesh, anchor: NodeId, list: u64) -> Result<Ledger, String> {
+async fn fetch_ledger(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    anchor: NodeId,
+    list: u64,
+    is_current: bool,
+) -> Result<Ledger, String> {
     let (mut rows, mut after) = (Ledger::new(), None);
     loop {
         let page: Page = if anchor == state.id() {
-            serve_page(state, anchor, list, after).await?
+            serve_page(state, anchor, list, is_current, after).await?
+        } else if is_current {
+            rpc::ask(mesh, anchor, &Request::CurrentClaims { list, after }).await?
         } else {
             rpc::ask(mesh, anchor, &Request::Claims { list, after }).await?
         };

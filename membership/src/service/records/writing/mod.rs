@@ -197,6 +197,9 @@ async fn wait_until_writable(state: &State) -> Result<(), WriteError> {
 
 /// Fails on a removed node, whose writes would not replicate.
 fn check_member(state: &State) -> Result<(), WriteError> {
+    if let Some(notice) = state.superseded().filter(|notice| notice.is_removed) {
+        return Err(WriteError::Superseded(notice.to_string()));
+    }
     if state.is_removed() {
         return Err(WriteError::Removed);
     }

@@ -1,0 +1,56 @@
+//! Keeps a copy of a node from displacing the original. Each process names a random instance in its hello.
+
+use std::time::Duration;
+
+use quinn::Connection;
+use tokio::time::sleep;
+
+use super::Shared;
+use super::admission::Close;
+use super::tls::KEEP_ALIVE;
+use crate::counter::Counter;
+use crate::id::NodeId;
+
+/// Allows for packets that were sent before the peer's process ended.
+const IN_FLIGHT: Duration = Duration::from_millis(250);
+const REMEDY: &str = "on the copy, run `fabric-node reset --yes` and join with a token; then restart the original's daemon if it is cut off";
+
+/// Closes the connection and returns true if another process of this node, at another address, is connected and alive.
+pub(super) async fn refuse(shared: &Shared, peer: NodeId, instance: Option<u64>, connection: &Connection) -> bool {
+    let address = connection.remote_address();
+    let other = shared.table().other_instance(peer, instance);
+    let Some(original) = other.filter(|other| other.remote_address().ip() != address.ip()) else {
+        return false;
+    };
+    let is_alive = async {
+        sleep(IN_FLIGHT).await;
+        let before = original.stats().udp_rx.datagrams;
+        sleep(KEEP_ALIVE + IN_FLIGHT).await;
+        original.stats().udp_rx.datagrams > before
+    };
+    let is_clone = tokio::select! {
+        is_alive = is_alive => is_alive,
+        _ = original.closed() => false,
+    };
+    if is_clone {
+        let message = format!(
+            "node {peer} already runs at {}, so its disk was copied: {REMEDY}",
+            original.remote_address()
+        );
+        shared.refuse(Counter::RefusedOwnIdentity, address, &message);
+        Close::Cloned.close(connection);
+    }
+    is_clone
+}
+
+/// Stops dialling a peer that has refused this process as a copy. It would take over when the original restarts.
+pub(super) fn note_refusal(shared: &Shared, peer: NodeId, connection: &Connection) {
+    if connection
+        .close_reason()
+        .is_some_and(|error| Close::Cloned.is_reason(&error))
+    {
+        shared.dialer().suspended.insert(peer);
+        let message = format!("this node already runs on another host, so its disk was copied: {REMEDY}");
+        shared.refuse(Counter::RefusedOwnIdentity, connection.remote_address(), &message);
+    }
+}

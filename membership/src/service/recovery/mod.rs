@@ -1,0 +1,5 @@
+//! Recovery from a lost quorum, and from a damaged store. `ALGORITHM.md` explains why each is safe.
+
+pub(crate) mod damaged_store;
+pub(crate) mod quorum;
+pub(crate) mod superseded;

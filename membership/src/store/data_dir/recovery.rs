@@ -1,0 +1,50 @@
+//! The files with which a node finds its peers and its records again.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use super::{DataDir, DataDirError};
+use crate::id::NodeId;
+
+const SEEDS: &str = "seeds.bin";
+const DAMAGED_STORE: &str = "store.redb.damaged";
+const STORE_INCOMPLETE: &str = "store.incomplete";
+pub(super) const FILES: [&str; 3] = [SEEDS, DAMAGED_STORE, STORE_INCOMPLETE];
+
+impl DataDir {
+    /// The addresses from the last token that this member was given.
+    pub(crate) fn seeds(&self) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+        let bytes = self.read(SEEDS).ok().flatten();
+        bytes
+            .and_then(|bytes| postcard::from_bytes(&bytes).ok())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn store_seeds(&self, node: NodeId, addresses: &[SocketAddr]) -> Result<(), DataDirError> {
+        let bytes = postcard::to_stdvec(&BTreeMap::from([(node, addresses)]));
+        self.write(SEEDS, &bytes.map_err(|error| self.damaged(SEEDS, error))?)
+    }
+
+    pub(crate) fn damaged_store(&self) -> PathBuf {
+        self.0.join(DAMAGED_STORE)
+    }
+
+    /// Makes room for a new store, which counts as incomplete.
+    pub(crate) fn set_store_aside(&self) -> Result<(), DataDirError> {
+        self.write(STORE_INCOMPLETE, &[])?;
+        match fs::rename(self.store(), self.damaged_store()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io(self.store(), error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_store_incomplete(&self) -> bool {
+        self.0.join(STORE_INCOMPLETE).exists()
+    }
+
+    pub(crate) fn mark_store_complete(&self) -> Result<(), DataDirError> {
+        self.remove(STORE_INCOMPLETE)
+    }
+}
