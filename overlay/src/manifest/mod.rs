@@ -8,6 +8,7 @@ mod document;
 pub mod error;
 mod json;
 mod shorthand;
+mod switches;
 mod tree;
 mod typed;
 mod yaml;

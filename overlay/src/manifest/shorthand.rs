@@ -108,7 +108,7 @@ pub(super) fn mapping(fields: &[&str], node: &Node) -> Result<Option<Node>, Stri
     Ok(Some(with_entries(node, entries)))
 }
 
-fn with_entries(node: &Node, entries: Vec<(Node, Node)>) -> Node {
+pub(super) fn with_entries(node: &Node, entries: Vec<(Node, Node)>) -> Node {
     let mut node = node.clone();
     node.value = Value::Map(entries.into());
     node
@@ -198,24 +198,35 @@ fn mac(text: &str) -> Option<String> {
 
 /// Expands one list item, such as a range or a comma-separated string, into the items that it stands for.
 pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
-    let Some(text) = item
-        .text()
-        .filter(|_| !matches!(field, "" | "config" | "default" | "sshKeys"))
-    else {
+    if let Some(range) = range_of_bounds(item) {
+        return items(field, &range);
+    }
+    let Some(text) = item.text().filter(|_| !matches!(field, "" | "config" | "default")) else {
         let rules = matches!(field, "ingress" | "egress").then(|| echo_rules(item).or_else(|| protocol_rules(item)));
         let rules = rules.flatten();
         return Ok(rules.unwrap_or_else(|| vec![item.clone()]));
     };
     let (content, mut items) = (Content::of(field), Vec::new());
     let scalar = |text: &str| Node::scalar(text, false, item.line);
-    for part in text.split(',').map(str::trim) {
+    if field == "sshKeys" {
+        return Ok(ssh_keys(text).into_iter().map(scalar).collect());
+    }
+    let parts = Vec::from_iter(text.trim_matches('\n').split([',', '\n']).map(str::trim));
+    if let ("allocationRanges", [first, last]) = (field, &parts[..])
+        && parts.iter().all(|part| part.parse::<IpAddr>().is_ok())
+    {
+        return Err(format!(
+            "{text:?} is ambiguous: write {first}-{last} for the range, or [{first}, {last}] for two addresses"
+        ));
+    }
+    for part in parts {
         let is_ip = matches!(content, Content::Address | Content::Prefix);
         match AddressRange::parse(part).filter(|_| is_ip).transpose()? {
             Some(range) if content == Content::Prefix => {
                 items.extend(range.prefixes().iter().map(|it| scalar(&it.to_string())))
             }
             Some(range) => items.extend(range.addresses().take(RANGE_MAX + 1).map(|it| scalar(&it.to_string()))),
-            None if text.contains(',') => items.push(scalar(part)),
+            None if text.contains([',', '\n']) => items.push(scalar(part)),
             None => items.push(item.clone()),
         }
         if is_ip && items.len() > RANGE_MAX {
@@ -223,6 +234,42 @@ pub(super) fn items(field: &str, item: &Node) -> Result<Vec<Node>, String> {
         }
     }
     Ok(items)
+}
+
+/// Turns `{start: A, end: B}` into `A-B`.
+fn range_of_bounds(item: &Node) -> Option<Node> {
+    item.entries().filter(|entries| entries.len() == 2)?;
+    let bounds = |(first, last)| item.get(first)?.text().zip(item.get(last)?.text());
+    let (first, last) = [("start", "end"), ("first", "last"), ("from", "to")]
+        .into_iter()
+        .find_map(bounds)?;
+    Some(Node::scalar(&format!("{first}-{last}"), false, item.line))
+}
+
+/// The keys in the text of an `authorized_keys` file, also if YAML has folded its lines into one.
+fn ssh_keys(text: &str) -> Vec<&str> {
+    let mut keys = Vec::new();
+    for line in text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        // A key begins with its type, the word before the Base64.
+        let starts = line
+            .match_indices(" AAAA")
+            .skip(1)
+            .filter_map(|(at, _)| line[..at].rfind(' '));
+        let is_type = |at: &usize| {
+            [" ssh-", " ecdsa-", " sk-"]
+                .iter()
+                .any(|name| line[*at..].starts_with(name))
+        };
+        let mut from = 0;
+        for to in starts.filter(is_type).chain([line.len()]) {
+            keys.push(&line[std::mem::replace(&mut from, to)..to]);
+        }
+    }
+    keys
 }
 
 /// Splits a rule with ports such as `[53/udp, 53/tcp]` into one rule per protocol, because a rule holds only one.

@@ -6,8 +6,8 @@ use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
 use super::error::Failure;
-use super::shorthand;
 use super::tree::{Node, Value};
+use super::{shorthand, switches};
 use crate::types::quantity::{Unit, boolean};
 
 /// Maximum number of items in a list, after ranges are expanded.
@@ -18,6 +18,7 @@ pub(super) struct Typed<'a> {
     node: &'a Node,
     /// The struct field that the node is in.
     field: &'a str,
+    parent_field: &'a str,
     /// The document's domain.
     domain: &'a str,
 }
@@ -27,6 +28,7 @@ impl<'a> Typed<'a> {
         Self {
             node,
             field: "",
+            parent_field: "",
             domain,
         }
     }
@@ -115,7 +117,7 @@ impl<'de> Deserializer<'de> for Typed<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-        if self.node.is_null() {
+        if switches::is_unset(self.field, self.node, self.parent_field != "appliance") {
             visitor.visit_none()
         } else {
             visitor.visit_some(self)
@@ -149,7 +151,10 @@ impl<'de> Deserializer<'de> for Typed<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Failure> {
-        let canonical = shorthand::mapping(fields, self.node).map_err(Failure::custom)?;
+        let canonical = match switches::enabled_section(self.field, self.node) {
+            Some(entries) => Some(shorthand::with_entries(self.node, entries)),
+            None => shorthand::mapping(fields, self.node).map_err(Failure::custom)?,
+        };
         match canonical
             .as_ref()
             .unwrap_or(self.node)
@@ -172,7 +177,11 @@ impl<'de> Deserializer<'de> for Typed<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Failure> {
-        let variant = variants.iter().find(|it| it.eq_ignore_ascii_case(self.text()));
+        let variant = variants
+            .iter()
+            .copied()
+            .find(|it| it.eq_ignore_ascii_case(self.text()))
+            .or_else(|| switches::variant(variants, self.node));
         visitor.visit_enum(StrDeserializer::new(
             variant.ok_or_else(|| self.expected(&format!("one of {}", variants.join(", "))))?,
         ))
@@ -235,6 +244,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
         seed.deserialize(Typed {
             node: value,
             field,
+            parent_field: self.parent.field,
             ..self.parent
         })
         .map_err(|it| it.within(name, line))

@@ -72,6 +72,12 @@ impl<'a> Builder<'a> {
             _ if depth > DEPTH_MAX => return Err(Failure::new(Cause::TooDeep, line)),
             Event::Scalar {
                 value,
+                anchor_id,
+                tag: Some(tag),
+                ..
+            } if tag.suffix() == "binary" => (binary(&value, line)?, anchor_id),
+            Event::Scalar {
+                value,
                 style,
                 anchor_id,
                 tag,
@@ -140,6 +146,19 @@ impl<'a> Builder<'a> {
             Ok(())
         }
     }
+}
+
+/// Decodes a `!!binary` scalar.
+fn binary(base64: &str, line: usize) -> Result<Node, Failure> {
+    let bytes = data_encoding::BASE64.decode(base64.replace(char::is_whitespace, "").as_bytes());
+    let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let invalid = || {
+        Failure::new(
+            Cause::Syntax("a !!binary value must be the Base64 of uncompressed UTF-8 text".into()),
+            line,
+        )
+    };
+    Ok(Node::scalar(&text.ok_or_else(invalid)?, false, line))
 }
 
 fn syntax(text: &str, error: &ScanError) -> Failure {

@@ -17,7 +17,7 @@ pub struct DnsName(String);
 
 /// Text that is not a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected a DNS name of ASCII letters, digits, '-', '_' and '.', not {0:?}")]
+#[error("expected a DNS name of letters, digits, '-', '_' and '.', not {0:?}")]
 pub struct NotADnsName(String);
 
 impl DnsName {
@@ -54,10 +54,28 @@ fn is_relative(name: &str) -> bool {
     name.rsplit_once('.').is_none_or(|(_, last)| last.starts_with('_'))
 }
 
+/// The A-label (RFC 5890) of a label of letters and digits. Those that would need Unicode normalization are refused.
+fn to_ascii(label: &str) -> Option<String> {
+    let label = label.to_lowercase();
+    if label.is_ascii() {
+        return Some(label);
+    }
+    let is_compatibility_form = |c| ('\u{f900}'..='\u{ffef}').contains(&c);
+    let is_plain = |c: char| c == '-' || c.is_ascii_digit() || c.is_alphabetic() && !is_compatibility_form(c);
+    (label.len() <= LENGTH_MAX && label.chars().all(is_plain)).then_some(())?;
+    Some(format!("xn--{}", idna::punycode::encode_str(&label)?))
+}
+
 impl FromStr for DnsName {
     type Err = NotADnsName;
 
     fn from_str(text: &str) -> Result<Self, NotADnsName> {
+        if !text.is_ascii() {
+            let labels: Option<Vec<String>> = text.split('.').map(to_ascii).collect();
+            return labels
+                .and_then(|labels| labels.join(".").parse().ok())
+                .ok_or_else(|| NotADnsName(text.to_owned()));
+        }
         let is_label = |label: &str| {
             (1..64).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
         };

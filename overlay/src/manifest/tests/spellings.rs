@@ -39,15 +39,48 @@ fn each_sample_parses_like_its_canonical_form() {
         .map(|it| it.unwrap().path())
         .filter(|it| it.with_extension("clean.yaml").exists())
         .collect();
-    assert_eq!(samples.len(), 44);
+    assert_eq!(samples.len(), 54);
     for path in samples {
         assert_eq!(read(&path), read(&path.with_extension("clean.yaml")), "{path:?}");
     }
 }
 
 #[test]
+fn ambiguous_and_widening_spellings_are_refused() {
+    for (kind, spec) in [
+        ("Network", "subnets: 10.0.0.0/24, allocationRanges: '10.0.0.5,10.0.0.9'"),
+        (
+            "Endpoint",
+            "network: n, metadata: {userData: !!binary H4sIAAAAAAAA/w==}",
+        ),
+        ("SecurityPolicy", "appliesTo: {}, ingress: [{action: allow, from: ''}]"),
+        (
+            "SecurityPolicy",
+            "appliesTo: {}, ingress: [{action: allow, protocol: tcp, ports: ''}]",
+        ),
+    ] {
+        assert!(parse("x", &manifest(kind, spec)).is_err(), "{spec}");
+    }
+}
+
+#[test]
 fn shorthands_work_for_every_kind() {
     for (kind, written, clean) in [
+        (
+            "Network",
+            "subnets: 10.0.0.0/24, evpn: off, mtu: '', owner: ''",
+            "subnets: 10.0.0.0/24",
+        ),
+        (
+            "Gateway",
+            "router: r, mode: nat, bgp: {enabled: no}, maxPortBlocks: unlimited, addressPool: {from: 192.0.2.8, to: 192.0.2.9}",
+            "router: r, mode: nat, addressPool: 192.0.2.8/31",
+        ),
+        (
+            "LoadBalancer",
+            "addresses: \"10.0.0.8\\n10.0.0.9\\n\", ports: 80, backends: {}, healthCheck: false",
+            "addresses: [10.0.0.8, 10.0.0.9], ports: 80, backends: {}",
+        ),
         (
             "gateway",
             "router: r, mode: NAT, nodes: 'A.example.com, b', nextHops: 192.0.2.1/24",
