@@ -164,3 +164,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: The flow log loses records. Check the node's disk and CPU load. }
+
+  - interval: 1m
+    input_series:
+      - { series: 'fabric_user_certificate_left_seconds{user="prom"}', values: '605000-60x20' }
+      - { series: 'fabric_user_certificate_left_seconds{user="daily"}', values: '86400-60x20' }
+    alert_rule_test:
+      - alertname: FabricUserExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, user: prom }
+            exp_annotations: { summary: "The certificate of prom expires within a week. Run fabricctl user renew, or user revoke." }

@@ -51,6 +51,15 @@ groups:
         annotations:
           summary: The node's certificate expires within 21 days. Renewal needs a reachable anchor.
 
+      # Certificates that never had a week are short-lived on purpose.
+      - alert: FabricUserExpiring
+        expr: >-
+          max by (job, user) (fabric_user_certificate_left_seconds) < 7 * 86400
+          and max by (job, user) (max_over_time(fabric_user_certificate_left_seconds[8d])) > 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of {{ $labels.user }} expires within a week. Run fabricctl user renew, or user revoke.
+
       - alert: FabricDomainNotProgrammed
         expr: fabric_domain_programmed == 0
         for: 5m

@@ -27,6 +27,7 @@ mod services;
 mod store;
 mod survival;
 mod tenants;
+mod tools;
 mod traffic;
 mod underlay6;
 mod upgrade;
@@ -63,6 +64,7 @@ const PARALLEL: &[Scenario] = &[
     ("paths", paths::main),
     ("hostport", workloads::host_port),
     ("operator", operator),
+    ("tools", || on_one_lab("tools", 2, [tools::steps()])),
     ("compatibility", compatibility::main),
     ("preflight", preflight::main),
     ("routed", routed::main),

@@ -17,7 +17,7 @@ use super::types::changes::{Conflicts, Diff, History, Resolved, RolledBack};
 use super::types::encryption::ClusterEncryption;
 use super::types::error::{ApiError, Code};
 use super::types::moment::Moment;
-use super::types::nodes::{NodeDrained, NodeRemoved};
+use super::types::nodes::{NodeDrained, NodeRemoved, NodeSummary};
 use super::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use super::types::quarantine::{Quarantined, Released};
 use super::types::recovery::{Recover, Recovered};
@@ -90,6 +90,10 @@ pub trait Backend: Send + Sync + 'static {
             name: node.name,
             cluster_version: None,
         })
+    }
+    /// The status of every node, by name.
+    async fn nodes(&self) -> Vec<NodeSummary> {
+        Vec::new()
     }
     /// The other nodes, by name.
     async fn peers(&self) -> Result<Vec<Peer>, ApiError>;

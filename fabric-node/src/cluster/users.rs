@@ -114,6 +114,8 @@ fn role(request: &UserRequest, previous: Option<&User>) -> Result<Option<Role>, 
         (UserRole::Admin, _) => Err(ApiError::refused(
             "an admin has all domains; choose the role editor or viewer",
         )),
+        (UserRole::Monitor, 0) => Ok(Some(Role::MONITOR)),
+        (UserRole::Monitor, _) => Err(ApiError::refused("a monitor has no domains; choose the role viewer")),
         (role, 1..=DOMAINS_MAX) => Ok(Some(Role {
             edits: role == UserRole::Editor,
             domains: domains.collect::<Result<_, _>>()?,
@@ -139,6 +141,13 @@ pub(crate) fn list(view_reader: &ViewReader) -> Vec<UserInfo> {
     }));
     users.sort_by(|a, b| (&a.name, &a.not_after).cmp(&(&b.name, &b.not_after)));
     users
+}
+
+/// Each user's certificate that is valid for longest.
+pub(crate) fn latest(view_reader: &ViewReader) -> BTreeMap<Label, User> {
+    let mut users = Vec::from_iter(records(view_reader).into_iter().map(|(_, user)| user));
+    users.sort_by_key(|user| user.not_after);
+    users.into_iter().map(|user| (user.name.clone(), user)).collect()
 }
 
 pub(crate) async fn revoke(context: &Context, author: &Author, name: &Label) -> Result<UserRevoked, ApiError> {

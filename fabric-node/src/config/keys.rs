@@ -24,7 +24,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
     ("encryption", &["port", "userspace"]),
     ("bgp", &["table"]),
-    ("api", &["socket", "group", "https"]),
+    ("api", &["socket", "group", "https", "names"]),
     ("datapath", &["bpffs", "connections"]),
     ("log", &["format", "level"]),
     ("flow_log", &["path", "max_size"]),

@@ -191,6 +191,9 @@ pub struct Api {
     pub group: Option<String>,
     /// The address on which the API is served over TLS; off if unset.
     pub https: Option<Address<API_PORT>>,
+    /// Further DNS names and addresses for its certificate.
+    #[serde(deserialize_with = "spelling::hosts")]
+    pub names: Vec<String>,
 }
 
 /// `[datapath]`.
@@ -273,6 +276,7 @@ impl Default for Api {
             socket: PathBuf::from(DEFAULT_SOCKET),
             group: None,
             https: None,
+            names: Vec::new(),
         }
     }
 }

@@ -78,6 +78,18 @@ pub(super) fn scalar<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserialize
     T::deserialize(value).map_err(|error| Error::custom(error.message()))
 }
 
+/// DNS names and IP addresses.
+pub(super) fn hosts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let host = |text: String| {
+        let host = text.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+        let is_valid = rustls::pki_types::ServerName::try_from(host.as_str()).is_ok();
+        is_valid
+            .then_some(host)
+            .ok_or_else(|| Error::custom(format!("{text:?} is neither a DNS name nor an IP address")))
+    };
+    list(deserializer)?.into_iter().map(host).collect()
+}
+
 /// A list, or its items in one string with commas.
 pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     struct List<T>(PhantomData<T>);

@@ -20,7 +20,7 @@ use crate::api::types::changes::{Conflicts, Diff, History, Resolved, RolledBack}
 use crate::api::types::encryption::ClusterEncryption;
 use crate::api::types::error::ApiError;
 use crate::api::types::moment::Moment;
-use crate::api::types::nodes::{NodeDrained, NodeRemoved};
+use crate::api::types::nodes::{NodeDrained, NodeRemoved, NodeSummary};
 use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::recovery::{Recover, Recovered};
@@ -92,6 +92,10 @@ impl Backend for Node {
         })
     }
 
+    async fn nodes(&self) -> Vec<NodeSummary> {
+        crate::status::fleet::summaries(&self.objects.context).await
+    }
+
     async fn peers(&self) -> Result<Vec<Peer>, ApiError> {
         Ok(report::all_peers(&self.status))
     }
@@ -109,6 +113,7 @@ impl Backend for Node {
             status,
             drops,
             peers: report::all_peers(&self.status),
+            users: users::latest(&self.views),
             records: self.views.record_counts(),
             steps: self.reconcile.with_datapath(|it| it.steps()).await?,
             gateways: reports(&self.reconcile),

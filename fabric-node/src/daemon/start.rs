@@ -110,6 +110,7 @@ pub(super) async fn start(
         packages: Packages::in_data_directory(&config.node.data),
         tasks: &groups.core,
     };
+    credentials::request(config, &startup.membership, startup.tasks);
     let (datapath, channels) = startup.open_datapath().await.map_err(Failure::datapath)?;
     let store = EtcdStore::start(store, &startup.membership, &startup.packages, startup.tasks);
     let node = startup
@@ -382,7 +383,7 @@ fn handler(callee: Arc<OnceLock<Arc<Node>>>) -> CallHandler {
         Box::pin(async move {
             let node = node.as_deref().ok_or("the node is starting")?;
             let observe = |call: bytes::Bytes| async move { node.agent.answer(&call).await };
-            rpc::serve(&node.objects.context, &exports, &request, observe).await
+            rpc::serve(&node.objects.context, &exports, &request, node, observe).await
         })
     })
 }

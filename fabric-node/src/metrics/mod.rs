@@ -97,6 +97,7 @@ pub(crate) struct Scrape {
     pub(crate) status: Status,
     pub(crate) drops: Vec<Drop>,
     pub(crate) peers: Vec<Peer>,
+    pub(crate) users: BTreeMap<membership::id::Label, membership::pki::User>,
     /// The number of objects and of facts in each scope.
     pub(crate) records: BTreeMap<Scope, (usize, usize)>,
     pub(crate) quotas: BTreeMap<DomainName, Vec<QuotaUsage>>,
@@ -130,6 +131,24 @@ impl Scrape {
         )?;
         let alarms = self.status.alarms.len() as f64;
         page.gauge("alarms", "Alarms shown by `fabricctl status`", alarms)?;
+        let names = std::collections::BTreeSet::from_iter(self.status.alarms.iter().map(|alarm| alarm.name.as_str()));
+        page.gauges(
+            "alarm",
+            "1 for each active alarm",
+            names.into_iter().map(|name| ([("name", name)], 1.0)),
+        )?;
+        let now = crate::wallclock::since_epoch();
+        let users = self.users.iter().map(|(name, user)| {
+            (
+                [("user", name.as_str())],
+                user.not_after.saturating_sub(now).as_secs_f64(),
+            )
+        });
+        page.gauges(
+            "user_certificate_left_seconds",
+            "Time until a user's last certificate expires",
+            users,
+        )?;
         if let Some(encryption) = &self.status.encryption {
             let epoch = encryption.epoch.unwrap_or_default() as f64;
             page.gauge(
@@ -440,6 +459,7 @@ mod tests {
 
     fn scrape() -> Scrape {
         Scrape {
+            users: BTreeMap::new(),
             status: read(include_str!("../../tests/golden/status.json")),
             drops: read(include_str!("../../tests/golden/drops.json")),
             peers: read(include_str!("../../tests/golden/peers.json")),

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::pages::Exports;
 use super::server;
 use super::transfer::Transferable;
-use super::wire::{self, Request, Response, WireError};
+use super::wire::{self, Health, Request, Response, WireError};
 use crate::api::reports::{BgpReport, Report};
 use crate::context::Context;
 
@@ -152,6 +152,12 @@ impl<'a> Client<'a> {
             .await?;
         Ok(wire::decode(&response)?)
     }
+}
+
+pub(crate) async fn health(membership: &Membership, host: NodeId, timeout: Duration) -> Result<Health, RpcError> {
+    Ok(wire::decode(
+        &membership.call(host, wire::encode(&Request::Health)?, timeout).await?,
+    )?)
 }
 
 /// Passes an encoded call to another host's observer, and returns its encoded reply.

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::pages::Exports;
 use super::transfer::{Addresses, ConnectionFilter, Transferable};
-use super::wire::{self, Request, Response};
+use super::wire::{self, Health, Request, Response};
+use crate::api::backend::Backend;
 use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::gateways;
@@ -22,10 +23,20 @@ pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>>(
     context: &Context,
     exports: &Exports,
     request: &[u8],
+    daemon: &dyn Backend,
     observe: impl FnOnce(Bytes) -> Reply,
 ) -> Result<Bytes, String> {
     match wire::decode(request).map_err(|error| error.to_string())? {
         Request::Observe(call) => observe(call).await,
+        Request::Health => {
+            let status = daemon.status().await.map_err(|error| error.to_string())?;
+            let endpoints = status.domains.iter().map(|domain| domain.here).sum();
+            wire::encode(&Health {
+                endpoints,
+                alarms: status.alarms,
+            })
+            .map_err(|error| error.to_string())
+        }
         request => {
             let response = handle(context, exports, request)
                 .await
@@ -92,7 +103,7 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         }
         Request::Closed(blocks) => closed(blocks, None).await?,
         Request::ClosedAfter(blocks, after) => closed(blocks, Some(after)).await?,
-        Request::Observe(_) => return Err(ApiError::internal("the observer handles this call")),
+        Request::Observe(_) | Request::Health => return Err(ApiError::internal("this call has its own handler")),
         Request::Gateways => Response::Gateways(gateways::reports(reconcile)),
         Request::Bgp(destination) => Response::Bgp(gateways::routing_report(reconcile, destination)),
         Request::Evpn(vni) => Response::Evpn(

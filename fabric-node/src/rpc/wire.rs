@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::reports::{BgpReport, Report};
+use crate::api::types::Alarm;
 
 /// Version of the RPC encoding.
 const VERSION: u8 = 1;
@@ -81,6 +82,8 @@ pub(crate) enum Request {
         since: u32,
         after: Option<TrackedConnection>,
     },
+    /// Its answer is a [`Health`].
+    Health,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +102,13 @@ pub(crate) enum Response {
     Bgp(BgpReport),
     Evpn(Option<EvpnStatus>),
     ConntrackClock(Option<u32>),
+}
+
+/// The part of a node's status that only the node knows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) endpoints: usize,
+    pub(crate) alarms: Vec<Alarm>,
 }
 
 /// Why a message could not be decoded.

@@ -20,6 +20,7 @@ pub const LEAF_LIFETIME: Duration = Duration::from_secs(90 * DAY);
 pub const USER_LIFETIME_MAX: Duration = Duration::from_secs(90 * DAY);
 /// How far certificates are backdated, for hosts whose clock is behind.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(DAY);
+const MONITOR_LIFETIME_MAX: Duration = Duration::from_secs(366 * DAY);
 const ROOT_LIFETIME: Duration = Duration::from_secs(10 * 365 * DAY);
 const DAY: u64 = 24 * 60 * 60;
 
@@ -81,6 +82,25 @@ impl Authority {
         life: Duration,
         now: Duration,
     ) -> Result<Bytes, PkiError> {
+        self.issue_for_hosts(name, public, &[], life, now)
+    }
+
+    /// Like [`Self::issue`], and also valid for these DNS names and IP addresses.
+    pub(crate) fn issue_for_hosts(
+        &self,
+        name: Option<&Label>,
+        public: &[u8; 32],
+        hosts: &[String],
+        life: Duration,
+        now: Duration,
+    ) -> Result<Bytes, PkiError> {
+        // Nodes authenticate each other by the names that have the cluster's ID.
+        if hosts
+            .iter()
+            .any(|host| host.to_ascii_lowercase().contains(&self.cluster.to_string()))
+        {
+            return Err(PkiError::Issue("names with the cluster's ID are reserved".to_owned()));
+        }
         let node = NodeId::of_key(public);
         let mut params = params(now, life)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
@@ -94,6 +114,9 @@ impl Authority {
             SanType::DnsName(any_peer_name(self.cluster).try_into().map_err(issue_error)?),
             SanType::URI(spiffe_uri(node, self.cluster).try_into().map_err(issue_error)?),
         ];
+        params
+            .subject_alt_names
+            .extend(CertificateParams::new(hosts).map_err(issue_error)?.subject_alt_names);
         self.sign_leaf(params, public)
     }
 
@@ -116,7 +139,12 @@ impl Authority {
         life: Duration,
         now: Duration,
     ) -> Result<Bytes, PkiError> {
-        if life.as_secs() == 0 || life > USER_LIFETIME_MAX {
+        let longest = if role == Some(&Role::MONITOR) {
+            MONITOR_LIFETIME_MAX
+        } else {
+            USER_LIFETIME_MAX
+        };
+        if life.as_secs() == 0 || life > longest {
             return Err(PkiError::Life);
         }
         let mut params = params(now, life)?;

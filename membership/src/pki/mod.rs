@@ -56,7 +56,7 @@ pub enum PkiError {
     #[error("not a signed request for a certificate of an Ed25519 key (PKCS #10): {0}")]
     Request(String),
     /// The lifetime requested for a user's certificate is zero or above the maximum.
-    #[error("a user certificate's lifetime must be between 1 s and {} days", USER_LIFETIME_MAX.as_secs() / 86_400)]
+    #[error("a user certificate's lifetime must be between 1 s and {} days, or a year for a monitor", USER_LIFETIME_MAX.as_secs() / 86_400)]
     Life,
     /// The certificate could not be generated.
     #[error("the certificate could not be made: {0}")]

@@ -28,6 +28,14 @@ pub struct Role {
     pub domains: BTreeSet<Label>,
 }
 
+impl Role {
+    /// Reads only metrics and status.
+    pub const MONITOR: Self = Self {
+        edits: false,
+        domains: BTreeSet::new(),
+    };
+}
+
 impl User {
     /// Reads a certificate in DER form.
     pub fn parse(der: &[u8]) -> Result<Self, PkiError> {
@@ -48,6 +56,9 @@ pub(super) fn uri(name: &Label, role: Option<&Role>, cluster: ClusterId) -> Stri
     let Some(Role { edits, domains }) = role else {
         return format!("spiffe://{cluster}/user/{name}");
     };
+    if role == Some(&Role::MONITOR) {
+        return format!("spiffe://{cluster}/monitor/{name}");
+    }
     let domains = Vec::from_iter(domains.iter().map(Label::as_str)).join(".");
     format!(
         "spiffe://{cluster}/{}/{name}/{domains}",
@@ -58,6 +69,7 @@ pub(super) fn uri(name: &Label, role: Option<&Role>, cluster: ClusterId) -> Stri
 fn spiffe_id(uri: &str) -> Option<(ClusterId, Label, Option<Role>)> {
     let (cluster, name, role) = match Vec::from_iter(uri.strip_prefix("spiffe://")?.split('/'))[..] {
         [cluster, "user", name] => (cluster, name, None),
+        [cluster, "monitor", name] => (cluster, name, Some(Role::MONITOR)),
         [cluster, role @ ("editor" | "viewer"), name, domains] => {
             let domains = domains.split('.').map(|it| it.parse().ok()).collect::<Option<_>>()?;
             (

@@ -240,6 +240,13 @@ impl Membership {
         self.0.state.roster().members(&round_trips)
     }
 
+    /// How long ago a peer was last live. `None` if it has not been since this node started.
+    #[must_use]
+    pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
+        let last = *self.0.state.roster().last_live.get(&node)?;
+        Some(crate::wallclock::monotonic().duration_since(last))
+    }
+
     /// Replaces the address hints. Up to four hints per member are tried when it does not answer at its published
     /// addresses. Hints need not be trusted: the responder must authenticate as that member, and no record changes.
     pub fn hint(&self, hints: BTreeMap<NodeId, Vec<SocketAddr>>) {

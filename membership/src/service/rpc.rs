@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Mark;
-use super::ca::{authority, enrollment};
+use super::ca::{api_certificate, authority, enrollment};
 use super::cluster::{handover, maintenance, reconfigure, removal, upgrade};
 use super::records::{clocks, replicas, writing};
 use super::recovery::damaged_store;
@@ -104,6 +104,8 @@ pub(crate) enum Request {
     },
     /// Asks an anchor for its Paxos state. Releases up to 0.3 refuse this and the following.
     Votes,
+    /// Asks an anchor for a certificate that also has these DNS names and IP addresses.
+    CertifyApi(Vec<String>),
     /// Like `Claims`, for the current list. An anchor whose store was damaged sends it.
     CurrentClaims {
         /// The version of that list.
@@ -190,6 +192,7 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
         Request::CurrentClaims { list, after } => {
             encode_reply(&handover::serve_page(&state, from, list, true, after).await?)
         }
+        Request::CertifyApi(names) => encode_reply(&api_certificate::issue(&state, from, &names)?),
         Request::Votes => encode_reply(&damaged_store::serve_votes(&state).await?),
     }
 }

@@ -31,8 +31,8 @@ pub struct UserRequest {
     pub name: String,
     /// A certificate signing request for an Ed25519 key (PKCS #10 as PEM). Only its public key is used.
     pub request: String,
-    /// The certificate's lifetime in seconds; at most 90 days.
-    #[schema(minimum = 1, maximum = 7_776_000, default = 86_400)]
+    /// The certificate's lifetime in seconds; at most 90 days, or a year for a monitor.
+    #[schema(minimum = 1, maximum = 31_622_400, default = 86_400)]
     #[serde(default = "default_user_ttl")]
     pub ttl_s: u64,
     /// If unset, a known user keeps the role and domains of its latest certificate, and a new one is an `admin`.
@@ -104,6 +104,25 @@ pub enum UserRole {
     Editor,
     /// Read the named domains
     Viewer,
+    /// Read only metrics and status
+    Monitor,
+}
+
+impl std::fmt::Display for UserRole {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// `GET /v1/whoami`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Caller {
+    /// The user of the certificate, or of the unix socket.
+    pub name: String,
+    /// Its role.
+    pub role: UserRole,
+    /// The domains of an editor or viewer.
+    pub domains: Vec<String>,
 }
 
 impl UserRole {
@@ -112,7 +131,13 @@ impl UserRole {
         let Some(Role { edits, domains }) = role else {
             return (Self::Admin, Vec::new());
         };
-        let role = if *edits { Self::Editor } else { Self::Viewer };
+        let role = if *edits {
+            Self::Editor
+        } else if domains.is_empty() {
+            Self::Monitor
+        } else {
+            Self::Viewer
+        };
         (role, domains.iter().map(ToString::to_string).collect())
     }
 }

@@ -41,7 +41,10 @@ impl FromStr for Moment {
             return Ok(Self::Ago(ago));
         }
         let with_offset = || OffsetDateTime::parse(text, &Rfc3339).ok().map(SystemTime::from);
-        let time = humantime::parse_rfc3339_weak(text).ok().or_else(with_offset);
+        let time = humantime::parse_rfc3339_weak(text)
+            .or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}:00")))
+            .ok()
+            .or_else(with_offset);
         let since = time.and_then(|time: SystemTime| time.duration_since(UNIX_EPOCH).ok());
         since
             .map(Self::Time)

@@ -7,6 +7,7 @@ use clap::Subcommand;
 pub enum AnchorCommand {
     /// List the anchors, their state as seen from this node, and the quorum size
     #[command(after_help = "Examples:\n  fabricctl anchor list\n  fabricctl anchor list -o json | jq .majority")]
+    #[command(alias = "ls")]
     List,
 
     /// Promote a node to anchor and give it the cluster's CA key
@@ -17,6 +18,7 @@ Run this on an anchor, over the unix socket. It needs a quorum (majority) of the
 failure and five tolerate two; two tolerate none.")]
     Add {
         /// Name or ID of the node
+        #[arg(value_parser = super::values::node)]
         node: String,
     },
 
@@ -28,6 +30,7 @@ Run this on an anchor, over the unix socket. It needs a quorum (majority) of the
 may be offline. You cannot remove the last anchor, or a healthy one if that would lose quorum.")]
     Remove {
         /// Name or ID of the anchor
+        #[arg(value_parser = super::values::node)]
         node: String,
     },
 }

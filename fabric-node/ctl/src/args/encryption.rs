@@ -32,6 +32,6 @@ pub struct EncryptionWait {
     pub wait: bool,
 
     /// How long to wait
-    #[arg(long, requires = "wait", default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, requires = "wait", default_value = "60s", value_name = "DURATION", value_parser = super::values::timeout)]
     pub timeout: Duration,
 }

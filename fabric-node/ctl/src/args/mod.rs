@@ -14,6 +14,7 @@ mod qualified;
 mod quarantine;
 pub mod usage;
 mod user;
+mod values;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -77,14 +78,26 @@ A node is healthy when every domain is programmed, its tunnel self-test reports 
 it has any), and no alarm says that it cannot forward or accept changes."
     )]
     Status {
+        /// List every node with its version, last contact, endpoints, certificate and alarms
+        #[arg(long, short = 'A', conflicts_with = "wait")]
+        all: bool,
+
         /// Wait until the node is healthy; on timeout, exit with 75, or with 69 if no daemon answers
         #[arg(long)]
         wait: bool,
 
         /// How long to wait
-        #[arg(long, requires = "wait", default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, requires = "wait", default_value = "60s", value_name = "DURATION", value_parser = values::timeout)]
         timeout: Duration,
     },
+
+    /// Show your name, role and domains
+    #[command(after_help = "Examples:\n  fabricctl whoami")]
+    Whoami,
+
+    /// Show the version of this program; `status --all` has those of the nodes
+    #[command(after_help = "Examples:\n  fabricctl version")]
+    Version,
 
     /// List the other nodes of the cluster
     #[command(
@@ -464,6 +477,7 @@ and persists across restarts. Replacing it loses no packet. For new functions, u
 
     /// List the ABI 1 functions on this host in execution order (deprecated)
     #[command(after_help = "Examples:\n  fabricctl function list\n  fabricctl function list -o json")]
+    #[command(alias = "ls")]
     List,
 
     /// Remove an ABI 1 function from this host (deprecated)

@@ -7,7 +7,15 @@ use clap::Subcommand;
 pub enum NodeCommand {
     /// List all nodes, including this one
     #[command(after_help = "Examples:\n  fabricctl node list")]
+    #[command(alias = "ls")]
     List,
+    /// Show a node and its alarms; the same as `describe node`
+    #[command(after_help = "Examples:\n  fabricctl node describe fab1")]
+    Describe {
+        /// Name or ID of the node
+        #[arg(value_parser = super::values::node)]
+        node: String,
+    },
     /// Remove a node from the cluster permanently
     #[command(after_help = "Examples:
   fabricctl node remove h4
@@ -18,6 +26,7 @@ attachments and addresses are released, and its ID cannot be reused. Its writes 
 If the host still works, use `fabric-node leave` there instead; `fabric-node reset` erases its state.")]
     Remove {
         /// Name or ID of the node
+        #[arg(value_parser = super::values::node)]
         node: String,
 
         /// Also discard everything the node ever wrote, restoring earlier versions where the history has them
@@ -29,6 +38,7 @@ If the host still works, use `fabric-node leave` there instead; `fabric-node res
   fabricctl node drain fab1")]
     Drain {
         /// Name or ID of the node.
+        #[arg(value_parser = super::values::node)]
         node: String,
     },
     /// Let a drained node be the active gateway again.
@@ -36,6 +46,7 @@ If the host still works, use `fabric-node leave` there instead; `fabric-node res
   fabricctl node undrain fab1")]
     Undrain {
         /// Name or ID of the node.
+        #[arg(value_parser = super::values::node)]
         node: String,
     },
 }

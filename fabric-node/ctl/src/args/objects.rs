@@ -34,6 +34,9 @@ pub struct ListArgs {
     /// Keep printing the objects that change
     #[arg(short, long)]
     pub watch: bool,
+    /// Print manifests without versions, status, defaults and containers, which can be applied repeatedly
+    #[arg(long, conflicts_with = "watch")]
+    pub export: bool,
 }
 
 /// Arguments of `delete`.

@@ -22,6 +22,11 @@ fn split(error: &Error, arguments: &mut Vec<OsString>) -> Option<()> {
         error.get(ContextKind::InvalidArg)?.to_string(),
         error.get(ContextKind::InvalidValue)?.to_string(),
     );
+    if value == "node" && argument.contains("KIND") {
+        let verb = arguments.windows(2).position(|pair| pair == ["describe", "node"])?;
+        arguments.swap(verb, verb + 1);
+        return Some(());
+    }
     let (prefix, name) = value
         .split_once('/')
         .filter(|_| error.kind() == ErrorKind::ValueValidation)?;

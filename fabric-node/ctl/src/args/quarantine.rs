@@ -13,6 +13,7 @@ pub enum QuarantineCommand {
 
 A domain is quarantined when processing it panics or crashes the daemon twice in a row. Its installed forwarding state is
 kept. Processing is retried automatically after the domain changes.")]
+    #[command(alias = "ls")]
     List,
 
     /// Resume processing a quarantined domain

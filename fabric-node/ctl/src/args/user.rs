@@ -44,7 +44,7 @@ Run this on an anchor, over the unix socket. Earlier certificates stay valid unt
         /// The user
         name: Label,
 
-        /// Lifetime, such as 8h or 30d; at most 90d
+        /// Lifetime, such as 8h or 30d; at most 90d, or 1y for a monitor
         #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
         ttl: Duration,
 
@@ -58,6 +58,7 @@ Run this on an anchor, over the unix socket. Earlier certificates stay valid unt
     },
     /// List the valid certificates
     #[command(after_help = "Examples:\n  fabricctl user list")]
+    #[command(alias = "ls")]
     List,
     /// Revoke all certificates of a user
     #[command(after_help = "Examples:\n  fabricctl user revoke alice")]
@@ -87,7 +88,7 @@ pub struct UserArgs {
     )]
     pub domains: Vec<Label>,
 
-    /// Lifetime, such as 8h or 30d; at most 90d
+    /// Lifetime, such as 8h or 30d; at most 90d, or 1y for a monitor
     #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
     pub ttl: Duration,
 

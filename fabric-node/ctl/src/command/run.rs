@@ -15,7 +15,7 @@ use fabric_client::types::nodes::{NodeDrained, NodeRemoved};
 use fabric_client::types::quarantine::{Quarantined, Released};
 use fabric_client::types::recovery::Recover;
 use fabric_client::types::{
-    Applied, Attach, Attached, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer, Release,
+    Applied, Attach, Attached, Caller, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer, Release,
     Replicated, Status, Token, TokenRequest, UserInfo, UserRevoked,
 };
 use fabric_client::{Client, path_segment};
@@ -56,8 +56,19 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         )])?;
     }
     match cli.command {
+        Command::Status { all: true, .. } => session.fleet(None).await,
+        Command::Node(NodeCommand::Describe { node }) => session.fleet(Some(node)).await,
+        Command::Version => session.show(&env!("CARGO_PKG_VERSION"), |version| format!("fabricctl {version}")),
+        Command::Whoami => {
+            let caller: Caller = session.client.get("/v1/whoami").await?;
+            session.show(&caller, |caller| {
+                format!("{}, {}", caller.name, user::rights(caller.role, &caller.domains))
+            })
+        }
         Command::Status { wait: false, .. } => session.status().await,
-        Command::Status { wait: true, timeout } => {
+        Command::Status {
+            wait: true, timeout, ..
+        } => {
             let answer = health::wait(&session.client, timeout).await?;
             session.show(&answer, tables::status)
         }
@@ -74,6 +85,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
                     domain,
                     selector: None,
                     watch: false,
+                    export: false,
                 })
                 .await
         }

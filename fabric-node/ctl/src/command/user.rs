@@ -30,30 +30,35 @@ impl Created {
     /// The human-readable form.
     pub(crate) fn text(&self) -> String {
         let (UserInfo { name, not_after, .. }, file) = (&self.user, &self.file);
-        let role = role_name(&self.user);
-        let domains = match &self.user.domains[..] {
-            [] => "all domains".to_owned(),
-            some => some.join(", "),
+        let rights = rights(self.user.role, &self.user.domains);
+        let next = if self.user.role == UserRole::Monitor {
+            "status"
+        } else {
+            "get all"
         };
         format!(
-            "wrote {file} (user {name}, {role} of {domains}, expires {not_after}); keep it secret\n\
-             next: fabricctl --api https://HOST --identity {file} get all"
+            "wrote {file} (user {name}, {rights}, expires {not_after}); keep it secret\n\
+             next: fabricctl --api https://HOST --identity {file} {next}"
         )
     }
 }
 
-fn role_name(user: &UserInfo) -> String {
-    format!("{:?}", user.role).to_lowercase()
+pub(super) fn rights(role: UserRole, domains: &[String]) -> String {
+    match role {
+        UserRole::Admin => "admin of all domains".to_owned(),
+        UserRole::Monitor => role.to_string(),
+        UserRole::Editor | UserRole::Viewer => format!("{role} of {}", domains.join(", ")),
+    }
 }
 
 pub(super) fn table(users: &[UserInfo]) -> String {
     let rows = users.iter().map(|it| {
-        let domains = if it.domains.is_empty() {
+        let domains = if it.role == UserRole::Admin {
             "*".into()
         } else {
             it.domains.join(", ")
         };
-        vec![it.name.clone(), role_name(it), domains, it.not_after.clone()]
+        vec![it.name.clone(), it.role.to_string(), domains, it.not_after.clone()]
     });
     grid(&["NAME", "ROLE", "DOMAINS", "EXPIRES"], rows)
 }

@@ -2,6 +2,8 @@
 
 pub(crate) mod changes;
 pub(crate) mod expiry;
+pub(crate) mod export;
+pub(crate) mod fleet;
 pub(crate) mod observe;
 pub(crate) mod quarantine;
 pub(crate) mod show;

@@ -7,12 +7,13 @@ use axum::extract::{ConnectInfo, MatchedPath, RawPathParams, Request, State};
 use axum::http::header::CONTENT_LENGTH;
 use axum::middleware::Next;
 use axum::response::Response;
-use membership::pki::User;
+use membership::pki::{Role, User};
 use overlay::forwarding::ConditionReason;
 use serde_json::Value;
 
 use super::{Daemon, query};
 use crate::api::backend::{Author, Backend};
+use crate::api::types::UserRole;
 use crate::api::types::changes::ConflictsQuery;
 use crate::api::types::error::{ApiError, Code};
 use crate::wallclock;
@@ -36,8 +37,18 @@ pub(super) async fn check(
         return Ok(next.run(request).await);
     };
     let edits = !request.method().is_safe();
+    let not_permitted = || {
+        forbidden(format!(
+            "the role of {author} ({}) does not permit this",
+            UserRole::of(Some(role)).0
+        ))
+    };
     match (route.as_str(), edits) {
-        ("/v1/node" | "/v1/kinds" | "/v1/openapi.json", false) => return Ok(next.run(request).await),
+        ("/v1/node" | "/v1/whoami" | "/v1/kinds" | "/v1/openapi.json", false) => return Ok(next.run(request).await),
+        ("/metrics" | "/v1/status" | "/v1/peers" | "/v1/nodes", false) if *role == Role::MONITOR => {
+            return Ok(next.run(request).await);
+        }
+        _ if *role == Role::MONITOR => return not_permitted(),
         // The stream checks the role itself.
         ("/v1/watch", false) => return Ok(next.run(request).await),
         ("/v1/domains" | "/v1/objects/{kind}" | "/v1/drops", false) => {}
@@ -59,12 +70,7 @@ pub(super) async fn check(
                 return Ok(next.run(request).await);
             }
         }
-        _ => {
-            return forbidden(format!(
-                "the role of {author} ({}) does not permit this",
-                if role.edits { "editor" } else { "viewer" }
-            ));
-        }
+        _ => return not_permitted(),
     }
     let (mut head, body) = next.run(request).await.into_parts();
     let json = to_bytes(body, usize::MAX)

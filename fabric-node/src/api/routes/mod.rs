@@ -53,6 +53,8 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
     Router::new()
         .route("/v1/status", get(status))
         .route("/v1/node", get(identity))
+        .route("/v1/nodes", get(nodes::summaries))
+        .route("/v1/whoami", get(users::whoami))
         .route("/v1/peers", get(peers))
         .route("/v1/drops", get(drops))
         .route("/metrics", get(metrics))

@@ -1,4 +1,4 @@
-//! The routes for removing, recovering and draining nodes.
+//! The routes for listing, removing, recovering and draining nodes.
 //!
 //! Like anchor changes, removal is available only on the unix socket.
 
@@ -11,8 +11,14 @@ use super::{Daemon, JsonResult, PathParams, RequestBody, query};
 use crate::api::backend::Author;
 use crate::api::types::RemoveQuery;
 use crate::api::types::error::ApiError;
-use crate::api::types::nodes::{NodeDrained, NodeRemoved};
+use crate::api::types::nodes::{NodeDrained, NodeRemoved, NodeSummary};
 use crate::api::types::recovery::{Recover, Recovered};
+
+/// The status of every node. It waits at most 2 s for those that do not answer.
+#[utoipa::path(get, path = "/v1/nodes", responses((status = 200, body = Vec<NodeSummary>)))]
+pub(super) async fn summaries(State(daemon): Daemon) -> Json<Vec<NodeSummary>> {
+    Json(daemon.nodes().await)
+}
 
 /// Permanently removes a node. It is disconnected, its facts are deleted, and those of its writes that had not reached
 /// a quorum of anchors are discarded. Needs a quorum of anchors.

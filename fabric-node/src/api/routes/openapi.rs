@@ -57,6 +57,8 @@ use crate::api::types::kinds;
         quarantine::list,
         quarantine::release,
         nodes::recover,
+        nodes::summaries,
+        users::whoami,
         upgrade::show,
         upgrade::finish,
         encryption::show,

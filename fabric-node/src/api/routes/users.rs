@@ -5,7 +5,7 @@ use axum::extract::{ConnectInfo, State};
 
 use super::{Daemon, JsonResult, PathParams, label};
 use crate::api::backend::Author;
-use crate::api::types::{UserInfo, UserRevoked};
+use crate::api::types::{Caller, UserInfo, UserRevoked, UserRole};
 
 /// The user certificates that are valid.
 #[utoipa::path(get, path = "/v1/users", operation_id = "list_users", responses((status = 200, body = [UserInfo])))]
@@ -21,4 +21,16 @@ pub(super) async fn revoke(
     PathParams(name): PathParams<String>,
 ) -> JsonResult<UserRevoked> {
     daemon.revoke(&author, &label(&name)?).await.map(Json)
+}
+
+/// The caller's name and role.
+#[utoipa::path(get, path = "/v1/whoami", responses((status = 200, body = Caller)))]
+pub(super) async fn whoami(ConnectInfo(author): ConnectInfo<Author>) -> Json<Caller> {
+    let (name, role) = match author {
+        Author::Local(name) => (name, None),
+        Author::Certified(name) => (name.to_string(), None),
+        Author::Restricted(name, role) => (name.to_string(), Some(role)),
+    };
+    let (role, domains) = UserRole::of(role.as_ref());
+    Json(Caller { name, role, domains })
 }

@@ -334,7 +334,7 @@ fn redirect_to_anchors(state: &State, key: &[u8; 32], since: u64) -> Option<Anch
 }
 
 /// The member's name, unless another member uses it too, which is possible with older certificates that have no name.
-fn name_of(state: &State, node: NodeId) -> Option<Label> {
+pub(super) fn name_of(state: &State, node: NodeId) -> Option<Label> {
     let roster = state.roster();
     let name = roster.record(node).map(|record| record.name.clone());
     name.filter(|name| roster.other_with_name(name, node).is_none())

@@ -1,5 +1,6 @@
 //! The certificate authority: enrollment, renewal and rotation.
 
+pub(crate) mod api_certificate;
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod enrollment;

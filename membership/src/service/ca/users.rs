@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustls::ServerConfig;
 
-use super::enrollment;
+use super::{api_certificate, enrollment};
 use crate::id::{Label, NodeId};
 use crate::pki::{PkiError, Role, Roots, User, request, tls};
 use crate::service::shared::state::State;
@@ -63,5 +63,8 @@ pub(crate) fn issue(
 /// The API server's TLS configuration and the trusted roots.
 pub(crate) fn api_tls(state: &State) -> Result<(ServerConfig, Roots), PkiError> {
     let roots = state.trust.roots();
-    Ok((tls::server(&state.key, &state.identity().certificate, &roots)?, roots))
+    Ok((
+        tls::server(&state.key, &api_certificate::current(state), &roots)?,
+        roots,
+    ))
 }

@@ -33,6 +33,7 @@ pub(crate) struct Roster {
     /// Whether `liveness` is reliable enough to act on.
     liveness_reliable: bool,
     dead_since: BTreeMap<NodeId, Instant>,
+    pub(crate) last_live: BTreeMap<NodeId, Instant>,
 }
 
 /// The result of [`Roster::refresh`].
@@ -56,6 +57,7 @@ impl Roster {
             liveness: BTreeMap::new(),
             liveness_reliable: true,
             dead_since: BTreeMap::new(),
+            last_live: BTreeMap::new(),
         }
     }
 
@@ -118,6 +120,8 @@ impl Roster {
 
     /// Updates the peers' liveness and its reliability. Returns whether either changed.
     pub(crate) fn set_liveness(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool, now: Instant) -> bool {
+        let live = liveness.iter().filter(|(_, state)| **state == Liveness::Live);
+        self.last_live.extend(live.map(|(node, _)| (*node, now)));
         let dead = liveness.iter().filter(|(_, it)| **it == Liveness::Dead);
         let since = |node: &NodeId| self.dead_since.get(node).copied().unwrap_or(now);
         self.dead_since = dead.map(|(node, _)| (*node, since(node))).collect();

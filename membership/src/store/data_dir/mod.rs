@@ -8,6 +8,7 @@
 //! | `node.json` | [`Manifest`]: the identities of the node, its cluster and its machine |
 //! | `node.key` | the node's key, PKCS#8 PEM |
 //! | `node.der` | its certificate |
+//! | `api.bin` | the certificate of its API, with the names that it is for |
 //! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes, for a start with an empty store |
 //! | `seeds.bin` | the addresses from the last token that a member was given |
 //! | `authority.key`, `authority.der` | the cluster's CA, on anchors only |
@@ -46,6 +47,7 @@ const FILE_MAX: u64 = 16 * 1024 * 1024;
 const MANIFEST: &str = "node.json";
 const KEY: &str = "node.key";
 const CERTIFICATE: &str = "node.der";
+const API_CERTIFICATE: &str = "api.bin";
 const BOOTSTRAP: &str = "bootstrap.bin";
 const GENERATION: &str = "generation";
 const STORE: &str = "store.redb";
@@ -224,6 +226,14 @@ impl DataDir {
         })
     }
 
+    pub(crate) fn api_certificate(&self) -> Option<Vec<u8>> {
+        self.read(API_CERTIFICATE).ok()?
+    }
+
+    pub(crate) fn store_api_certificate(&self, content: &[u8]) -> Result<(), DataDirError> {
+        self.write(API_CERTIFICATE, content)
+    }
+
     /// Replaces the node's certificate.
     pub(crate) fn store_certificate(&self, certificate: &[u8]) -> Result<(), DataDirError> {
         self.write(CERTIFICATE, certificate)
@@ -315,7 +325,7 @@ impl DataDir {
             self.remove(&temp_name(name))?;
         }
         self.drop_authorities()?;
-        for name in [CERTIFICATE, BOOTSTRAP, GENERATION, STORE, LOCK]
+        for name in [CERTIFICATE, API_CERTIFICATE, BOOTSTRAP, GENERATION, STORE, LOCK]
             .into_iter()
             .chain(recovery::FILES)
         {

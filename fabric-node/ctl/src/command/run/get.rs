@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use fabric_client::types::error::ApiError;
+use fabric_client::types::nodes::NodeSummary;
 use fabric_client::types::watch::{WatchEvent, WatchQuery};
 use fabric_client::types::{Object, PeerState};
 use overlay::object::endpoint::Labels;
@@ -12,7 +14,7 @@ use serde::{Deserialize as _, Serialize};
 use super::{Session, list_path, object_path};
 use crate::args::{ListArgs, NamedArgs, Output};
 use crate::error::Problem;
-use crate::output::{show, tables};
+use crate::output::{export, fleet, show, tables};
 
 /// The kind's position in the arguments, the domain and the name: the order of the output.
 type ObjectKey = (Option<usize>, String, String);
@@ -113,6 +115,8 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     fn print(&mut self, args: &ListArgs, objects: &[Object]) -> Result<(), Problem> {
         let wide = self.output == Output::Wide;
         match (self.output, objects) {
+            (Output::Json, _) if args.export => self.show(&export::manifests(objects), |_| String::new()),
+            _ if args.export => show::documents(self.out, &export::manifests(objects)),
             (Output::Yaml, _) => show::documents(self.out, objects),
             (Output::Name, _) => self.show(&(), |()| objects.iter().map(|it| name(it) + "\n").collect()),
             (_, [one]) if args.name.is_some() => self.show(one, |_| tables::objects(objects, wide)),
@@ -123,6 +127,21 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                     .collect()
             }),
         }
+    }
+
+    /// Shows the status of one node, or of all.
+    pub(super) async fn fleet(&mut self, only: Option<String>) -> Result<(), Problem> {
+        let nodes: Vec<NodeSummary> = self.client.get("/v1/nodes").await?;
+        let Some(name) = only else {
+            return self.show(&nodes, |nodes| fleet::table(nodes));
+        };
+        let unknown = || {
+            Problem::Api(ApiError::not_found(format!(
+                "there is no node {name:?}; see `fabricctl node list`"
+            )))
+        };
+        let node = nodes.iter().find(|node| node.name == name || node.id == name);
+        self.show(node.ok_or_else(unknown)?, fleet::details)
     }
 
     pub(super) async fn nodes(&mut self) -> Result<(), Problem> {
