@@ -24,7 +24,6 @@ use crate::api::backend::Author;
 use crate::api::types::error::ApiError;
 use crate::api::types::{UserCertificate, UserInfo, UserRequest, UserRevoked, UserRole};
 use crate::context::Context;
-use crate::display::node_names;
 use crate::reconcile::views::ViewReader;
 use crate::rpc;
 use crate::status::unknown::{REVOKED, USER};

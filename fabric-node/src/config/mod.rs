@@ -432,7 +432,7 @@ mod tests {
         (config.node.name, config.flow_log.path) = (None, None);
         config.underlay = Underlay::default();
         config.encryption.userspace = None;
-        (config.api.group, config.api.https) = (None, None);
+        (config.api.group, config.api.https, config.api.names) = Default::default();
         (config.discovery, config.store) = Default::default();
         assert_eq!(config, Config::default());
     }

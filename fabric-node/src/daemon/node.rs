@@ -1,13 +1,13 @@
 //! The running node's [`Backend`], which dispatches each API request to the module that implements it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use datapath::Reader;
 use futures::stream::BoxStream;
-use membership::id::{Label, NodeId};
+use membership::id::Label;
 use membership::service::TokenError;
 use overlay::object::Kind;
 
@@ -32,7 +32,7 @@ use crate::api::types::{
     UserRequest, UserRevoked,
 };
 use crate::cluster::{anchors, ca, recovery, upgrade, users};
-use crate::display::{name_nodes, node_names};
+use crate::display::name_nodes;
 use crate::endpoint::local::LocalEndpoints;
 use crate::endpoint::{address_transfer, attach, detach};
 use crate::function;

@@ -94,6 +94,13 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
 }
 
 async fn scan(local: &LocalEndpoints) {
+    let published = local.views.domains().into_iter().flat_map(|domain| {
+        let keys = PublishedClaims::read(local, &domain).claims.into_keys();
+        keys.map(move |key| (Scope::Domain(domain.clone()), key))
+    });
+    if let Err(error) = local.membership.remember_keys(published.collect()).await {
+        tracing::warn!(%error, "cannot record this host's published claims");
+    }
     let mut ticks = tokio::time::interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut release, mut lacking) = (AddressRelease::default(), AddressRecovery::default());

@@ -357,10 +357,7 @@ mod tests {
             connected: true,
             refusals: 0,
         };
-        let (mut schedule, mut rng) = (
-            RenewalSchedule::default(),
-            <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(0),
-        );
+        let (mut schedule, mut rng) = (RenewalSchedule::default(), StdRng::seed_from_u64(0));
         let due = [365, 364, 363].map(|now| schedule.due(held, alone, Duration::ZERO, now * day, &mut rng));
         assert_eq!(due, [None, None, Some(RenewalReason::Age)]);
     }

@@ -77,7 +77,7 @@ async fn root_and_version_changes_reject_outdated_connections() {
     one.set_credentials(&key(SEEDS[0]), &leaf(&latter, SEEDS[0]), only.clone())
         .unwrap();
     // A connection whose handshake finished just before the root was dropped is refused too.
-    let late = one.0.register(thief, Dialled::Inbound, old, 1).await;
+    let late = one.0.register(thief, Dialled::Inbound, old, 1, None).await;
     assert_eq!(late.err(), Some(Close::Certificate));
     one.recheck(&only, &BTreeSet::from([renewed]));
     until("the untrusted peer is disconnected", || !one.is_connected(thief)).await;
@@ -94,7 +94,7 @@ async fn root_and_version_changes_reject_outdated_connections() {
     // So is one that exchanged hellos just before the cluster version was raised.
     let established = of(member);
     one.set_cluster_version(2);
-    let late = one.0.register(member, Dialled::Inbound, established, 1).await;
+    let late = one.0.register(member, Dialled::Inbound, established, 1, None).await;
     assert_eq!(late.err(), Some(Close::WireVersion));
     for mesh in &meshes {
         mesh.close().await;

@@ -133,6 +133,8 @@ pub struct Replica {
     limits: Limits,
     /// The removed nodes, each with its cutoff: the highest write counter at which its writes are still valid.
     removed: BTreeMap<NodeId, u64>,
+    /// Those of them that a recovery has removed.
+    lost: BTreeSet<NodeId>,
     /// The total number of changes applied to this replica.
     change_count: u64,
     /// Each scope under the value that `change_count` had after its latest change.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Change, IntentChange, Replica};
-use crate::consensus::config_change::Removal;
+use crate::consensus::config_change::{ClusterConfig, Removal};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::IntentBatch;
 use crate::record::hlc::Stamp;
@@ -47,9 +47,15 @@ impl Replica {
         self.removed.contains_key(&node)
     }
 
-    /// Accepts the records of the removed nodes again for which `is_removed` no longer holds.
-    pub(crate) fn retain_removals(&mut self, is_removed: impl Fn(NodeId) -> bool) {
-        self.removed.retain(|node, _| is_removed(*node));
+    /// Accepts the records of readmitted nodes again, and notes which others may be readmitted.
+    pub(crate) fn follow_readmissions(&mut self, config: &ClusterConfig) {
+        self.removed.retain(|node, _| config.removed().contains_key(node));
+        let removed = config.removed().keys().copied();
+        self.lost = removed.filter(|node| !config.is_removed_for_good(*node)).collect();
+    }
+
+    pub(super) fn is_removed_for_good(&self, node: NodeId) -> bool {
+        self.is_removed(node) && !self.lost.contains(&node)
     }
 
     /// Whether the write with the ID `dot` is invalid: its writer was removed from the cluster, and its counter is

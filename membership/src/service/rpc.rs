@@ -12,7 +12,7 @@ use super::Mark;
 use super::ca::{api_certificate, authority, enrollment};
 use super::cluster::{handover, maintenance, reconfigure, removal, upgrade};
 use super::records::{clocks, replicas, writing};
-use super::recovery::damaged_store;
+use super::recovery::{catch_up, damaged_store};
 use super::shared::state::State;
 use crate::consensus::claim::{Acknowledgement, GrantOutcome, HELD_MAX, KEY_MAX};
 use crate::consensus::config_change;
@@ -25,6 +25,9 @@ use crate::store::Store;
 pub(super) const ANCHOR_DEADLINE: Duration = Duration::from_secs(5);
 /// Error from an anchor that has not completed its claim ledger handover.
 pub(super) const HANDOVER_PENDING: &str = "this anchor is still taking over the claims of the others; try again";
+
+/// Error from a node of an earlier release.
+pub(super) const UNKNOWN_REQUEST: &str = "the request cannot be read";
 
 /// An internal RPC. Add variants only at the end, to stay compatible with earlier releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +107,8 @@ pub(crate) enum Request {
     },
     /// Asks an anchor for its Paxos state. Releases up to 0.3 refuse this and the following.
     Votes,
+    /// Asks for the root hash of each scope.
+    Roots,
     /// Asks an anchor for a certificate that also has these DNS names and IP addresses.
     CertifyApi(Vec<String>),
     /// Like `Claims`, for the current list. An anchor whose store was damaged sends it.
@@ -150,7 +155,7 @@ pub(super) async fn call(mesh: &Mesh, node: NodeId, request: &Request, wait: Dur
 /// Handles an RPC from a member.
 pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request: Bytes) -> Result<Bytes, String> {
     let bytes = request.len();
-    let request: Request = postcard::from_bytes(&request).map_err(|_| "the request cannot be read".to_owned())?;
+    let request: Request = postcard::from_bytes(&request).map_err(|_| UNKNOWN_REQUEST.to_owned())?;
     match request {
         Request::Claim { scope, key } => encode_reply(&claim(&state, from, scope, key, BTreeSet::new()).await?),
         Request::TakeOver {
@@ -193,6 +198,7 @@ pub(super) async fn answer(state: Arc<State>, mesh: Mesh, from: NodeId, request:
             encode_reply(&handover::serve_page(&state, from, list, true, after).await?)
         }
         Request::CertifyApi(names) => encode_reply(&api_certificate::issue(&state, from, &names)?),
+        Request::Roots => encode_reply(&catch_up::roots(&state)?),
         Request::Votes => encode_reply(&damaged_store::serve_votes(&state).await?),
     }
 }

@@ -229,7 +229,7 @@ async fn publish_own_record(membership: Membership, own: NodeRecord) -> Result<M
     let why = match timeout(OWN_RECORD_TIMEOUT, own_record::publish(&membership.0.state, own)).await {
         Ok(Ok(())) => {
             membership.0.state.set_record(record);
-            damaged_store::wait_for_records(&membership.0.state).await?;
+            damaged_store::wait_for_records(&membership.0.state, &membership.0.mesh).await?;
             return Ok(membership);
         }
         Ok(Err(why)) => why,

@@ -27,7 +27,7 @@ use self::quota::{Delivery, ResponseLimiter, WriteLimiter};
 use self::recovery::LostFacts;
 use self::repair::Peer;
 pub use crate::compat::sync::*;
-use crate::consensus::config_change::Removal;
+use crate::consensus::config_change::{ClusterConfig, Removal};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::{Batch, FactBatch};
 use crate::record::keyring::{Certify, certified_key};
@@ -295,9 +295,9 @@ impl Replicator {
         removed
     }
 
-    /// See [`Replica::retain_removals`].
-    pub(crate) fn retain_removals(&mut self, is_removed: impl Fn(NodeId) -> bool) {
-        self.replica.retain_removals(is_removed);
+    /// See [`Replica::follow_readmissions`].
+    pub(crate) fn follow_readmissions(&mut self, config: &ClusterConfig) {
+        self.replica.follow_readmissions(config);
     }
 
     /// Handles one event. `now` is monotonic time since an arbitrary start.

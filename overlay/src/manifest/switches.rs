@@ -25,7 +25,11 @@ pub(super) fn is_unset(field: &str, node: &Node, is_section: bool) -> bool {
     let text = node.text().map(|text| text.to_ascii_lowercase());
     match text.as_deref() {
         _ if node.is_null() => true,
-        Some("") => !MATCHES.contains(&field) && !matches!(field, "" | "default" | "version"),
+        Some("") => {
+            !MATCHES.contains(&field)
+                && !LIMITS.contains(&field)
+                && !matches!(field, "" | "binding" | "default" | "version")
+        }
         Some("-1" | "unlimited" | "none") if LIMITS.contains(&field) => true,
         _ => is_section && FEATURES.contains(&field) && switch(node) == Some(false),
     }

@@ -420,8 +420,12 @@ impl GcPlanner<'_> {
     }
 
     fn statement_limit(&self, writer: NodeId) -> u64 {
-        if writer != self.me {
+        if self.replica.is_removed_for_good(writer) {
             return u64::MAX;
+        }
+        // A lost node may return with later writes.
+        if writer != self.me {
+            return self.replica.last_counter(self.scope, writer);
         }
         let own_facts = [self.scope, &Scope::System].map(|scope| self.replica.facts_from(scope, self.me));
         let stamp = own_facts

@@ -303,3 +303,23 @@ fn largest_garbage_collection_state_fits_in_one_record() {
     assert_eq!(seen.columns.len(), WRITERS_MAX);
     assert!(seen.body().unwrap().bytes.len() < crate::record::RECORD_MAX - 500);
 }
+
+#[test]
+fn collection_spares_the_later_writes_of_a_lost_node() {
+    let (mut cluster, red) = (Cluster::new(2), domain("red"));
+    cluster.write_object(1, "old", Some("text"));
+    cluster.replicate_all();
+    cluster.write_object(0, "old", None);
+    cluster.write_object(1, "unreplicated", Some("text"));
+    let lost = cluster.id(1);
+    let survivor = &mut cluster.replicas[0];
+    survivor.forget_facts(&Scope::System, lost);
+    survivor.removed.insert(lost, 1000);
+    survivor.lost.insert(lost);
+    (0..3).for_each(|_| cluster.confirm(0));
+    assert_eq!(cluster.replicas[0].intents(&red).count(), 0);
+    cluster.replicas[0].removed.clear();
+    cluster.replicate(0, 1);
+    let names = Vec::from_iter(cluster.replicas[0].intents(&red).map(|(key, _)| &*key.name));
+    assert_eq!(names, ["unreplicated"]);
+}

@@ -220,20 +220,15 @@ async fn wait_until_removed(state: &State) -> bool {
 
 /// Applies new removals to the replica and persists them before any later change. Returns the changed scopes.
 pub(crate) async fn apply(state: &State, now: Duration) -> BTreeSet<Scope> {
-    let known: Vec<Removal> = {
-        let roster = state.roster();
-        roster.config().removed().values().cloned().collect()
-    };
-    state
-        .core()
-        .retain_removals(|node| known.binary_search_by_key(&node, |removal| removal.node).is_ok());
+    let config = state.roster().config().clone();
+    state.core().follow_readmissions(&config);
     let mut changed = BTreeSet::new();
-    for removal in known {
+    for removal in config.removed().values() {
         // A removed node keeps its state. Peers ignore it, and its workloads run until the host is reset.
         if removal.node == state.id() || state.core().replica().is_removed(removal.node) {
             continue;
         }
-        changed.extend(apply_one(state, &removal, now).await);
+        changed.extend(apply_one(state, removal, now).await);
         changed.insert(Scope::System);
     }
     changed

@@ -43,6 +43,19 @@ impl Membership {
         Ok(held.filter(|key| !given_up.contains(key)).collect())
     }
 
+    /// Adds those keys to [`Self::keys_held`] that the store does not know, as after it was rebuilt.
+    pub async fn remember_keys(&self, keys: Vec<(Scope, String)>) -> Result<(), WriteError> {
+        let holder = self.id();
+        let remembered = self.0.state.disk.run(move |store| {
+            let mut rows = keys.iter().filter_map(|(scope, key)| row(scope, key));
+            rows.try_for_each(|row| match store.get(HELD, &row)? {
+                Some(_) => Ok(()),
+                None => discard_proof(store, &row, holder),
+            })
+        });
+        Ok(remembered.await?)
+    }
+
     /// The keys whose release has begun but not finished, except those that only wait for unreachable anchors.
     pub async fn keys_being_released(&self) -> Result<Vec<(Scope, String)>, WriteError> {
         let (state, connected) = (&self.0.state, self.0.mesh.peers());

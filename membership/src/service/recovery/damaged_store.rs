@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 
+use super::catch_up;
 use crate::consensus::config_change::{AcceptorState, DecidedChange};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
@@ -39,20 +41,20 @@ pub(crate) fn has_lost_votes(store: &Store, is_replacement: bool) -> Result<bool
 }
 
 /// Waits until a replaced store has the records again. Before that, the node would take every domain for deleted.
-pub(crate) async fn wait_for_records(state: &State) -> Result<(), StartError> {
+pub(crate) async fn wait_for_records(state: &State, mesh: &Mesh) -> Result<(), StartError> {
     if !state.data_dir.is_store_incomplete() {
         return Ok(());
     }
     tracing::warn!(
         "the store was damaged: waiting for a peer's records, while forwarding continues; if no peer is left, run `fabric-node reset --yes` and `fabric-node init --restore BACKUP`"
     );
-    while !state.is_initial_sync_done() {
-        let pause = state
-            .stop
-            .run_until_cancelled(tokio::time::sleep(Duration::from_millis(100)));
-        pause
-            .await
-            .ok_or_else(|| StartError::Other("the node stopped before it had its records".to_owned()))?;
+    let mut members = state.members_changed.subscribe();
+    let superseded = async { while state.superseded().is_none() && members.changed().await.is_ok() {} };
+    let fail = |why: &str| Err(StartError::Other(why.to_owned()));
+    tokio::select! {
+        () = catch_up::wait(state, mesh, || mesh.peers().into_keys().choose(&mut rand::rng())) => {}
+        () = superseded => return fail("the cluster was recovered without this node: run `fabric-node reset --yes` and join again"),
+        () = state.stop.cancelled() => return fail("the node stopped before it had its records"),
     }
     state
         .disk

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{damaged_store, superseded};
+use super::{catch_up, damaged_store, superseded};
 use crate::consensus::claim::Claim;
 use crate::consensus::config_change::{AcceptorState, Chain, Removal};
 use crate::id::NodeId;
@@ -24,6 +25,8 @@ use crate::{join, wallclock};
 
 /// The first wire version whose nodes can read a recovered configuration.
 const SINCE: u16 = 8;
+/// How long to wait for the writes and claims that only another survivor has. Its certificate may have expired.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a recovery does with the other members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +98,16 @@ impl Membership {
     pub async fn recover(&self, claims: impl FnOnce() -> Vec<Claim>) -> Result<RecoveryPlan, RecoveryError> {
         let _no_other_change = self.0.state.proposal_lock.lock().await;
         let plan = self.plan_recovery().await?;
+        let caught_up = plan
+            .survivors
+            .iter()
+            .map(|node| catch_up::wait(&self.0.state, &self.0.mesh, || Some(*node)));
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, join_all(caught_up))
+            .await
+            .is_err()
+        {
+            tracing::warn!("recovering without the latest records of some survivors; see `fabricctl conflicts` there");
+        }
         let replacement = as_only_anchor(&self.0.state, &plan.lost, claims())?;
         self.replace_configuration(replacement).await?;
         Ok(plan)

@@ -33,10 +33,9 @@ impl DataDir {
 
     /// Makes room for a new store, which counts as incomplete.
     pub(crate) fn set_store_aside(&self) -> Result<(), DataDirError> {
-        self.write(STORE_INCOMPLETE, &[])?;
         match fs::rename(self.store(), self.damaged_store()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DataDirError::Io(self.store(), error)),
-            _ => Ok(()),
+            _ => self.write(STORE_INCOMPLETE, &[]),
         }
     }
 
