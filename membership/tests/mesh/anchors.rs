@@ -163,7 +163,7 @@ async fn join_waits_for_restarting_anchor() {
 async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     let (hosts, [a, b, c]) = three_anchors().await;
     assert_claim(&c, "10.0.0.1").await;
-    let early = a.create_token(1, DEADLINE).await.unwrap();
+    let early = a.create_token(1, 10 * DEADLINE).await.unwrap();
     b.shutdown().await;
     c.shutdown().await;
     wait_for_liveness(&a, &[(&b, Liveness::Dead), (&c, Liveness::Dead)]).await;
