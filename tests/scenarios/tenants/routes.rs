@@ -95,7 +95,9 @@ impl Operation {
     fn needs(&self) -> Access {
         let resource = self.path.split('/').nth(2).unwrap_or_default();
         match (&*self.method, resource) {
-            ("GET", "node" | "kinds" | "domains" | "objects" | "drops" | "conflicts" | "watch") => Access::Viewer,
+            ("GET", "node" | "whoami" | "kinds" | "domains" | "objects" | "drops" | "conflicts" | "watch") => {
+                Access::Viewer
+            }
             (_, "apply" | "packages" | "progress" | "domains") => Access::Editor,
             ("GET", _) => Access::Admin,
             (_, "anchors" | "ca" | "cluster" | "functions" | "leave" | "tokens")
