@@ -1,7 +1,7 @@
 //! The state that a host imports for a migrating endpoint.
 
 use datapath_common::connection::State;
-use datapath_common::nat::TRANSLATION_SNAT;
+use datapath_common::nat::{TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT};
 use ipnet::IpNet;
 use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
@@ -188,4 +188,65 @@ fn imported_translations_wait_for_the_first_port_of_their_domain() {
     });
     exported.sort_by_key(|translation| translation.original);
     assert_eq!(exported, translations);
+}
+
+#[test]
+fn imported_translation_does_not_displace_a_later_connection_of_another_workload() {
+    let (host, _) = host_and_idle_peer(true, false);
+    let (remote, external) = ([198, 51, 100, 2].into(), [203, 0, 113, 10].into());
+    let workloads = [1, 2].map(|last| std::net::IpAddr::from([10, 0, 0, last]));
+    // The protocol, the state and idle time of the local and the arriving connection, and which of them must stay.
+    let cases = [
+        (17, [(State::Established, 0), (State::Established, 9)], [1, 0]),
+        (17, [(State::Established, 9), (State::Established, 0)], [0, 1]),
+        (6, [(State::Established, 9), (State::Closed, 0)], [1, 0]),
+        (6, [(State::Closed, 0), (State::Established, 9)], [0, 1]),
+    ];
+    let cases = cases.into_iter().flat_map(|case| [(case, true), (case, false)]);
+    for (((protocol, connections, expected), is_inbound), port) in cases.zip(40_000_u32..) {
+        let (ports, reversed) = (port << 16 | 53, 53 << 16 | port);
+        let kept = host.with(move |datapath| {
+            for (inner, (state, idle)) in workloads.into_iter().zip(connections) {
+                let (real, original, reply, flags) = match is_inbound {
+                    true => (
+                        (remote, inner),
+                        (remote, external),
+                        (inner, remote),
+                        TRANSLATION_INBOUND | TRANSLATION_SERVICE,
+                    ),
+                    false => (
+                        (inner, remote),
+                        (inner, remote),
+                        (remote, external),
+                        TRANSLATION_FLOATING,
+                    ),
+                };
+                let tuple = |(source, destination), ports| (source, destination, protocol, ports);
+                let connection = TrackedConnection {
+                    tuple: tuple(real, ports),
+                    state: state as u32,
+                    idle,
+                };
+                let translation = TrackedTranslation {
+                    original: tuple(original, ports),
+                    reply: tuple(reply, reversed),
+                    real_ports: ports,
+                    flags,
+                };
+                let mut importer = importer(datapath);
+                importer
+                    .connections(&[connection])
+                    .and_then(|()| importer.translations(&[translation]))
+                    .expect("the maps have room");
+            }
+            workloads.map(|inner| {
+                let all = datapath.exporter(Some(&label("red"))).translations(&[inner.into()]);
+                all.expect("the maps are readable")
+                    .iter()
+                    .filter(|translation| translation.real_ports == ports)
+                    .count()
+            })
+        });
+        assert_eq!(kept, expected, "{protocol} {connections:?}, inbound: {is_inbound}");
+    }
 }

@@ -1,11 +1,14 @@
 //! Writes the state of an endpoint that arrives on this host.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use datapath_common::connection::{State, elapsed};
-use datapath_common::nat::{TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation};
+use datapath_common::nat::{
+    TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TcpMark, TimeWaitKey, Translation,
+};
 use datapath_common::step::{StepFlow, StepKey};
 use datapath_common::{CROWD, Capacity, Connection, ConnectionKey, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use ipnet::IpNet;
@@ -19,7 +22,7 @@ use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::host::datapath::Datapath;
 use crate::monitor::conntrack_gc::{counter_value, milliseconds, seconds};
-use crate::monitor::nat_gc::{IMPORTED_VNI, connection_of};
+use crate::monitor::nat_gc::{IMPORTED_VNI, connection_of, workload_of};
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::address;
 
@@ -27,6 +30,8 @@ use crate::table::tables::address;
 const PERMANENT: usize = 0;
 const OVERFLOW: usize = 1;
 const HALF_OPEN: usize = 2;
+/// For more connections, a scan of the maps is faster than six lookups each.
+const LOOKUPS_MAX: usize = 8192;
 
 /// Imports one endpoint's state, in any number of parts. The connections must come first.
 #[derive(Debug)]
@@ -67,10 +72,15 @@ impl Importer {
         }
     }
 
-    /// Imports connections. A local entry with more recent traffic is kept. The first call scans the maps, so one without
-    /// connections can do that while they are fetched.
+    /// Imports connections. A local entry with more recent traffic is kept. The first call of a full import scans the
+    /// maps, so one without connections can do that while they are fetched.
     pub fn connections(&mut self, connections: &[TrackedConnection]) -> Result<(), Error> {
-        let mut local = self.local.take().map_or_else(|| self.scan(), Ok)?;
+        let is_small = self.is_incremental && self.local.is_none() && connections.len() <= LOOKUPS_MAX;
+        let mut local = match self.local.take() {
+            Some(local) => local,
+            None if is_small => self.look_up(connections)?,
+            None => self.scan()?,
+        };
         // A late page must not look newer than what the next round brings.
         let now = if self.only_idle { self.opened } else { seconds() };
         let mut batch = Batch {
@@ -93,7 +103,7 @@ impl Importer {
             let is_wanted = !self.only_idle || connection.idle >= Self::IDLE_SECONDS;
             self.add(key, entry, is_wanted, &mut local, &mut batch);
         }
-        self.local = Some(local);
+        self.local = (!is_small).then_some(local);
         for (index, map) in conntrack_maps(&self.maps).into_iter().enumerate() {
             let written = map
                 .put(&batch.puts[index])
@@ -137,6 +147,17 @@ impl Importer {
         local[PERMANENT]
             .values()
             .for_each(|entry| self.count_leftover(entry, 1));
+        Ok(local)
+    }
+
+    fn look_up(&self, connections: &[TrackedConnection]) -> Result<[HashMap<ConnectionKey, Connection>; 3], Error> {
+        let mut local: [HashMap<_, _>; 3] = Default::default();
+        let keys = connections.iter().map(|connection| key(self.domain, connection.tuple));
+        for key in keys.flat_map(|key| [key, key.reversed()]) {
+            for (entries, map) in local.iter_mut().zip(conntrack_maps(&self.maps)) {
+                entries.extend(map.get(&key)?.map(|entry| (key, entry)));
+            }
+        }
         Ok(local)
     }
 
@@ -250,6 +271,14 @@ impl Importer {
                 flags: translation.flags | TRANSLATION_REPLY,
                 ..entry
             };
+            if self.is_superseded(&original, &entry)? {
+                let flags = opposite.flags | TRANSLATION_ORPHAN;
+                others.push((reply, Translation { flags, ..opposite }));
+                continue;
+            }
+            if self.is_superseded(&reply, &opposite)? {
+                continue;
+            }
             let into = if maps.connections.get(&connection_of(&original, &entry))?.is_some() {
                 &mut permanent
             } else {
@@ -263,6 +292,28 @@ impl Importer {
             .and_then(|()| maps.nat_half_open.put(&others))
             .and_then(|()| maps.translations.put(&permanent))
             .map_err(|stopped| stopped.error)
+    }
+
+    /// Whether a later connection of another local workload has the key. A client's port is reused with another backend,
+    /// and a floating IP moves, without the former host noticing.
+    fn is_superseded(&self, key: &ConnectionKey, entry: &Translation) -> Result<bool, Error> {
+        let maps = &self.maps;
+        if entry.flags & (TRANSLATION_INBOUND | TRANSLATION_FLOATING) == 0 || workload_of(key, entry) == key.source {
+            return Ok(false);
+        }
+        let local = find([&maps.translations, &maps.nat_half_open, &maps.nat_crowded], key)?;
+        let Some(local) = local.filter(|local| workload_of(key, local) != workload_of(key, entry)) else {
+            return Ok(false);
+        };
+        let now = seconds();
+        let [local, imported] = [&local, entry].map(|translation| {
+            let connection = find(conntrack_maps(maps), &connection_of(key, translation))?;
+            Ok::<_, Error>(connection.map(|connection| {
+                let has_ended = matches!(State::from_number(connection.state), Some(State::Closed | State::Reset));
+                Reverse((has_ended, elapsed(connection.seen, now)))
+            }))
+        });
+        Ok(local? >= imported?)
     }
 
     /// Imports recently closed SNAT connections, so that this host respects their TIME_WAIT state when it reuses their
@@ -336,6 +387,10 @@ struct Batch {
 
 fn conntrack_maps(maps: &Handles) -> [&MapHandle<ConnectionKey, Connection>; 3] {
     [&maps.connections, &maps.crowded, &maps.half_open]
+}
+
+fn find<V: aya::Pod>(maps: [&MapHandle<ConnectionKey, V>; 3], key: &ConnectionKey) -> Result<Option<V>, Error> {
+    maps.iter().find_map(|map| map.get(key).transpose()).transpose()
 }
 
 fn adjust(counters: &mut BTreeMap<u32, u64>, quotas: [u32; 3], change: i64) {
