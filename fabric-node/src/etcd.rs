@@ -97,7 +97,12 @@ pub(crate) async fn with_timeout<T>(
 pub(crate) async fn renew(client: &mut Client, lease: i64) -> Result<(), SessionError> {
     match with_timeout(client.lease_keep_alive(lease)).await {
         Err(SessionError::Etcd(etcd_client::Error::LeaseKeepAliveError(_))) => Err(SessionError::LeaseExpired),
-        renewed => renewed.map(drop),
+        renewed => {
+            // etcd counts a cancelled stream as a failed request, so close this end and wait for the other.
+            let (requests, mut responses) = renewed?;
+            drop(requests);
+            with_timeout(responses.message()).await.map(drop)
+        }
     }
 }
 

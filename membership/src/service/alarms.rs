@@ -25,7 +25,7 @@ const ROOT_EXPIRES_SOON: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum number of nodes listed in the `ca-rotating` alarm.
 const PENDING_LISTED_MAX: usize = 5;
 
-/// Number of uncollected tombstones that raises an alarm. Fewer suffice if a dead member blocks their collection.
+/// Number of stalled tombstones that raises an alarm. Fewer suffice if a dead member blocks their collection.
 const TOMBSTONE_ALARM_THRESHOLD: usize = 1_000;
 
 /// Returns the current conditions and the recent events.
@@ -208,7 +208,7 @@ fn tombstones(state: &State) -> Option<Alarm> {
     let members = state.roster().members(&BTreeMap::new());
     let awaited = members.iter().filter(|member| held.waiting_for.contains(&member.id));
     let (dead, others): (Vec<&Member>, _) = awaited.partition(|member| member.liveness == Liveness::Dead);
-    let lasts = held.count >= TOMBSTONE_ALARM_THRESHOLD || !dead.is_empty();
+    let lasts = held.stalled >= TOMBSTONE_ALARM_THRESHOLD || !dead.is_empty();
     // Live members do not confirm while another is dead.
     let awaited = if dead.is_empty() { others } else { dead };
     (held.count > 0 && lasts && !awaited.is_empty()).then(|| {

@@ -22,6 +22,8 @@ use crate::replica::{Change, Replica};
 /// double it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const MEMBERS_PER_INTERVAL: usize = 50;
+/// Healthy members need about four scans to collect a tombstone.
+const STALLED_SCANS: u32 = 20;
 
 /// How long a peer must be connected before its state is trusted. A peer that was restored from a backup detects the
 /// restore within this time.
@@ -37,6 +39,8 @@ const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 pub struct Tombstones {
     /// Number of tombstones.
     pub count: usize,
+    /// How many of them are in scopes whose collection has made no progress for minutes.
+    pub stalled: usize,
     /// Total size of their signed encodings.
     pub bytes: usize,
     /// Members whose missing confirmations block collection.
@@ -64,6 +68,9 @@ impl Replicator {
         for scope in self.replica.scopes().filter(|scope| self.replica.tombstones(scope) > 0) {
             let survey = self.replica.tombstone_summary(scope);
             all.count += survey.count;
+            if self.fruitless_scans.get(scope) >= Some(&STALLED_SCANS) {
+                all.stalled += survey.count;
+            }
             all.bytes += survey.bytes;
             all.waiting_for
                 .extend(self.observer(scope, &members).blocking_members());
@@ -107,7 +114,14 @@ impl Replicator {
         self.next_scan = now + (SCAN_INTERVAL * interval_scale(&members)).mul_f64(rng.random_range(1.0..2.0));
         let mut scopes = std::mem::take(&mut self.unconfirmed);
         let with = self.replica.scopes().filter(|scope| self.replica.tombstones(scope) > 0);
-        scopes.extend(with.cloned());
+        let counted = with.map(|scope| {
+            (
+                scope.clone(),
+                self.fruitless_scans.get(scope).map_or(1, |scans| scans + 1),
+            )
+        });
+        self.fruitless_scans = counted.collect();
+        scopes.extend(self.fruitless_scans.keys().cloned());
         for scope in scopes {
             let next = self.observer(&scope, &members).plan();
             if next.open {
@@ -150,6 +164,7 @@ impl Replicator {
         let floor = gc::seen(&self.replica, scope, self.me).map(|seen| seen.floor());
         self.replica.set_floor(scope, floor.unwrap_or_default());
         if let Some(change) = self.replica.collectable(scope) {
+            self.fruitless_scans.remove(scope);
             let count = u64::try_from(change.removed.len()).unwrap_or(u64::MAX);
             self.effects.push(Effect::Count("tombstones_collected", count));
             self.apply_and_persist(Change::Intents(change));

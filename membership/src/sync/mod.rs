@@ -180,6 +180,8 @@ pub struct Replicator {
     root_cache: Option<(u64, Digest)>,
     next_repair: Duration,
     next_scan: Duration,
+    /// For each scope with tombstones, the scans since one was last collected.
+    fruitless_scans: BTreeMap<Scope, u32>,
     /// Whether other members are known to exist.
     expects_peers: bool,
     /// Scopes that may need a new confirmation.
@@ -240,6 +242,7 @@ impl Replicator {
             root_cache: None,
             next_repair: Duration::ZERO,
             next_scan: Duration::ZERO,
+            fruitless_scans: BTreeMap::new(),
             expects_peers: false,
             unconfirmed: BTreeSet::new(),
             restored_scopes: BTreeSet::new(),

@@ -85,3 +85,22 @@ async fn dead_member_blocking_collection_is_reported() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_fresh_tombstones_raise_no_alarm() {
+    let (_one, a) = Host::start_first("one").await;
+    let (_two, _b) = Host::join("two", &a).await;
+    for batch in 0..4 {
+        let deletions = (0..250).map(|index| IntentWrite {
+            key: Key::new("Network", &format!("n-{batch}-{index}")),
+            body: None,
+        });
+        a.write_intent(red(), "tester", deletions.collect()).await.unwrap();
+    }
+    assert_eq!(a.tombstones().count, 1000);
+    until("they are collected", || {
+        assert!(a.alarms().iter().all(|alarm| alarm.name != "tombstones-held-back"));
+        a.tombstones().count < 1000
+    })
+    .await;
+}
