@@ -30,6 +30,7 @@ mod observe;
 mod packages;
 mod private_file;
 mod reconcile;
+mod retained;
 mod rpc;
 mod services;
 mod shares;

@@ -28,6 +28,11 @@ pub enum IdError {
         "a name is 1 to {LABEL_MAX} characters of a-z, 0-9 and '-', with a letter or digit at both ends, not {0:?}"
     )]
     Label(String),
+    /// Not a user name.
+    #[error(
+        "a user name is 1 to {LABEL_MAX} characters of a-z, 0-9 and -_.@, with a letter or digit at both ends, not {0:?}"
+    )]
+    User(String),
 }
 
 /// The identity of a node: the first 12 base32 characters (lower case, RFC 4648 alphabet) of the SHA-256 of its Ed25519
@@ -152,6 +157,16 @@ impl fmt::Debug for ClusterId {
 pub struct Label(Arc<str>);
 
 impl Label {
+    /// Parses the name of an API user, in any case. Unlike other names it may be an email address, so the result must
+    /// not name a node or an object.
+    pub fn of_user(text: &str) -> Result<Self, IdError> {
+        let name = text.to_ascii_lowercase();
+        match name.replace(['.', '@', '_'], "-").parse::<Self>() {
+            Ok(_) => Ok(Self(name.into())),
+            Err(_) => Err(IdError::User(text.to_owned())),
+        }
+    }
+
     /// The label as text.
     #[must_use]
     pub fn as_str(&self) -> &str {

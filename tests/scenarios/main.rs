@@ -4,6 +4,7 @@ mod admission;
 mod chains;
 mod changes;
 mod churn;
+mod clocks;
 mod compatibility;
 mod endpoints;
 mod endurance;
@@ -11,6 +12,7 @@ mod failure;
 mod fleet;
 mod functions;
 mod groups;
+mod habits;
 mod history;
 mod hostile;
 mod hosts;
@@ -30,6 +32,7 @@ mod tenants;
 mod tools;
 mod traffic;
 mod underlay6;
+mod undo;
 mod upgrade;
 mod upkeep;
 mod workloads;
@@ -43,6 +46,7 @@ use fabric_tests::scenario::{Step, on_lab, tiered};
 /// Scenarios that mostly wait and so run side by side, longest first.
 const PARALLEL: &[Scenario] = &[
     ("recovery", recovery::main),
+    ("undo", undo::main),
     ("failure", failure::main),
     ("continuity", services::continuity),
     ("translation", services::translation),
@@ -64,7 +68,7 @@ const PARALLEL: &[Scenario] = &[
     ("paths", paths::main),
     ("hostport", workloads::host_port),
     ("operator", operator),
-    ("tools", || on_one_lab("tools", 2, [tools::steps()])),
+    ("tools", || on_one_lab("tools", 2, [habits::steps(), tools::steps()])),
     ("compatibility", compatibility::main),
     ("preflight", preflight::main),
     ("routed", routed::main),
@@ -76,6 +80,8 @@ const LONG_PARALLEL: &[Scenario] = &[
     ("fleet", fleet::main),
     ("upkeep", upkeep::main),
     ("hosts", hosts::main),
+    ("clocks", clocks::main),
+    ("downgrade", upgrade::downgrade),
     ("moved", moved::main),
     ("kills", kills::main),
     ("churn", churn::main),

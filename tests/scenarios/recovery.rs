@@ -12,7 +12,7 @@ use fabric_tests::netns::{command, run};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{on, step};
 
-const GUIDE: &str = include_str!("../../deploy/guide/recovery.md");
+pub(crate) const GUIDE: &str = include_str!("../../deploy/guide/recovery.md");
 const SLOW: Duration = Duration::from_secs(90);
 
 pub(crate) fn main() -> ExitCode {

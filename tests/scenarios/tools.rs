@@ -11,11 +11,12 @@ pub(crate) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("curl_scrapes_metrics_as_a_monitor", monitor),
         step("export_can_be_edited_and_applied_repeatedly", export),
+        step("report_has_no_names_addresses_or_keys", report),
         step("fleet_status_includes_a_lost_host", fleet),
     ]
 }
 
-fn ctl(lab: &Lab, line: &str) -> Result<String> {
+pub(crate) fn ctl(lab: &Lab, line: &str) -> Result<String> {
     Ok(String::from_utf8(
         run(lab.fabricctl("fab1").args(line.split(' ')))?.stdout,
     )?)
@@ -72,6 +73,42 @@ fn export(lab: &Lab) -> Result<()> {
     }
     ensure!(ctl(lab, "get all -d red --export")? == exported);
     Ok(())
+}
+
+fn report(lab: &Lab) -> Result<()> {
+    lab.must_apply(
+        "fab1",
+        "{kind: Domain, name: confidential, spec: {encryption: preferred}}\n---\n\
+        {kind: Network, domain: confidential, name: confidential, spec: {subnets: [10.0.0.0/24]}}\n---\n\
+        {kind: Endpoint, domain: confidential, name: confidential, spec: {network: confidential}}",
+    )?;
+    let file = lab.host_folder("fab1").join("report.json");
+    ctl(lab, &format!("report {}", file.display()))?;
+    ensure!(ctl(lab, &format!("report {}", file.display())).is_err());
+    let report = std::fs::read_to_string(file)?;
+    contains(
+        &report,
+        &[
+            env!("CARGO_PKG_VERSION"),
+            "from_underlay",
+            "\"live\"",
+            "fabric_user_certificate_left_seconds",
+        ],
+    )?;
+    lacks(
+        &report,
+        &[
+            "confidential",
+            "\"red",
+            "web-1",
+            "\"prom",
+            "fab1",
+            "fab2",
+            "192.0.2.",
+            "10.0.0.",
+            "BEGIN",
+        ],
+    )
 }
 
 fn fleet(lab: &Lab) -> Result<()> {

@@ -3,10 +3,11 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::flow::check_connectivity;
-use fabric_tests::lab::Lab;
+use fabric_tests::lab::{Lab, Underlay, previous};
+use fabric_tests::netns::output;
 use fabric_tests::numbered::Numbered;
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{on, step};
@@ -109,4 +110,72 @@ fn newest(lab: &Lab) -> Result<()> {
     ensure!(finish(8)?["agreed"] == 8);
     lab.must_apply("fab1", VERSION_8)?;
     lab.converged(&HOSTS).map(drop)
+}
+
+/// Upgrades a cluster of the previous release, changes it, and goes back. Only `--long` has that release.
+pub(crate) fn downgrade() -> ExitCode {
+    let make = || {
+        Lab::up_with(
+            Some(&previous().context("no previous release")?),
+            "downgrade",
+            HOSTS.len(),
+            Underlay::Ipv4,
+        )
+    };
+    on(
+        "downgrade",
+        make,
+        vec![step("going_back_loses_no_packet_and_no_object", go_back)],
+    )
+}
+
+fn go_back(lab: &Lab) -> Result<()> {
+    let web = |number: u8| lab.workload(&format!("red-web-{number}"));
+    let streams = [(1, 2), (2, 3), (3, 1)].map(|(from, to)| Numbered::start(web(from)?, web(to)?));
+    let start_workload = |host: &str, name: &str| {
+        lab.must_apply(
+            host,
+            &format!("{{kind: Endpoint, domain: red, name: {name}, spec: {{network: lan}}}}"),
+        )?;
+        lab.sh(&["attach", host, &format!("red/{name}")])
+    };
+    for host in HOSTS {
+        lab.upgrade(host)?;
+        lab.ctl(host, &["status", "--wait"])?;
+        start_workload(host, &format!("new-{host}"))?;
+    }
+    let identity = lab.host_folder("fab1").join("user.pem").display().to_string();
+    lab.ctl(
+        "fab1",
+        &[
+            "user",
+            "create",
+            "prom@example.com",
+            "--role",
+            "monitor",
+            "--out",
+            &identity,
+        ],
+    )?;
+    let (before, release) = (
+        lab.converged_objects(&HOSTS)?,
+        previous().context("no previous release")?,
+    );
+    for host in HOSTS {
+        lab.sh(&["stop", host])?;
+        lab.sh(&["start", host, "--bin", &release.to_string_lossy()])?;
+        let status = lab.json(host, &["status", "--wait"])?;
+        ensure!(status["node"]["version"] != env!("CARGO_PKG_VERSION"), "{status}");
+        ensure!(lab.objects(host)? == before, "objects changed on {host}");
+    }
+    start_workload("fab2", "old")?;
+    for name in ["old", "new-fab1", "new-fab2", "new-fab3"] {
+        output(
+            &lab.netns(&format!("red-{name}")),
+            &format!("ping -nc1 -w5 {}", web(1)?.ipv4),
+        )?;
+    }
+    HOSTS.iter().try_for_each(|host| lab.upgrade(host))?;
+    lab.converged(&HOSTS)?;
+    streams.into_iter().try_for_each(|stream| stream?.all_arrived())
 }

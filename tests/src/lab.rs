@@ -395,7 +395,8 @@ pub fn tested_binaries() -> Result<PathBuf> {
 }
 
 /// The folder of the previous release's binaries, which `tests/run.sh --long` builds.
-fn previous() -> Option<PathBuf> {
+#[must_use]
+pub fn previous() -> Option<PathBuf> {
     std::env::var_os("FABRIC_PREVIOUS").map(PathBuf::from)
 }
 

@@ -8,8 +8,13 @@ mod compat;
 mod error;
 mod output;
 
+use std::env::args_os;
 use std::io::{Stderr, Stdout, Write as _};
 use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use fabric_client::Client;
+use fabric_client::types::Caller;
 
 use self::args::Cli;
 pub use self::args::usage;
@@ -26,14 +31,32 @@ pub mod extend {
 }
 
 /// Parses the process's arguments, passes them to `run`, and reports its error.
-pub async fn main(run: impl AsyncFnOnce(Cli, &mut Stdout, &mut Stderr) -> Result<(), Problem>) -> ExitCode {
-    let cli =
-        Cli::parse_qualified(std::env::args_os().collect()).unwrap_or_else(|error| usage::exit_with_usage(&error));
-    let output = cli.output;
-    let Err(problem) = run(cli, &mut std::io::stdout(), &mut std::io::stderr()).await else {
+pub async fn main(run: impl AsyncFn(Cli, &mut Stdout, &mut Stderr) -> Result<(), Problem>) -> ExitCode {
+    let cli = match Cli::parse_qualified(args_os().collect()) {
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => with_only_domain().await.ok_or(error),
+        parsed => parsed,
+    };
+    let cli = cli.unwrap_or_else(|error| usage::exit_with_usage(&error));
+    let (output, out, err) = (cli.output, &mut std::io::stdout(), &mut std::io::stderr());
+    let mut result = run(cli, out, err).await;
+    if matches!(result, Err(Problem::NoDomain))
+        && let Some(cli) = with_only_domain().await
+    {
+        result = run(cli, out, err).await;
+    }
+    let Err(problem) = result else {
         return ExitCode::SUCCESS;
     };
     // If standard error is closed, there is nowhere to report that.
     let _closed = std::io::stderr().write_all(problem.formatted(output).as_bytes());
     problem.exit().into()
+}
+
+/// The command line with the domain of a user who has only one.
+async fn with_only_domain() -> Option<Cli> {
+    let parse = |domain: &str| Cli::parse_qualified(args_os().chain(["--domain".into(), domain.into()]).collect()).ok();
+    let Cli { api, identity, .. } = parse("any")?;
+    let caller: Caller = Client::new(api, Some(&identity?)).ok()?.get("/v1/whoami").await.ok()?;
+    let [domain] = &caller.domains[..] else { return None };
+    parse(domain)
 }

@@ -25,8 +25,8 @@ use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
 use super::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
-    UserRequest, UserRevoked,
+    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenInfo, TokenRequest,
+    UserCertificate, UserInfo, UserRequest, UserRevoked,
 };
 
 /// Domains that have changed. If only some of a domain's endpoints, policies or load balancers have, it comes with them.
@@ -222,6 +222,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts a rotation of the tunnel keys.
     async fn rotate_keys(&self, _author: &Author) -> Result<(), ApiError> {
         Err(ApiError::refused("this server cannot encrypt"))
+    }
+    /// The usable join tokens that this node has created.
+    async fn tokens(&self) -> Result<Vec<TokenInfo>, ApiError> {
+        Ok(Vec::new())
+    }
+    /// Revokes one of those.
+    async fn revoke_token(&self, _author: &Author, _id: String) -> Result<(), ApiError> {
+        Err(ApiError::refused("this server cannot revoke tokens"))
     }
     /// Creates a join token.
     async fn token(&self, author: &Author, request: TokenRequest) -> Result<Token, ApiError>;

@@ -63,6 +63,7 @@ pub(crate) async fn issue(
         UserError::Failed(error) => ApiError::internal(error.to_string()),
     })?;
     if require_version(view_reader).is_ok() {
+        correct_future_records(view_reader, author, name).await?;
         let expired = records
             .iter()
             .filter(|(_, user)| user.not_after < wallclock::since_epoch())
@@ -97,6 +98,27 @@ pub(crate) async fn issue(
         certificate: to_pem(&issued.certificate).map_err(failed)?,
         roots: roots.map_err(failed)?,
     })
+}
+
+/// A revocation that was written while a clock was ahead would cover every new certificate, and such a `User` record
+/// would remain the latest.
+async fn correct_future_records(view_reader: &ViewReader, author: &Author, name: &Label) -> Result<(), ApiError> {
+    let (membership, revocation) = (&view_reader.membership, Key::new(REVOKED, name.as_str()));
+    let own = records(view_reader).into_iter().filter(|(_, user)| user.name == *name);
+    for key in [revocation]
+        .into_iter()
+        .chain(own.map(|(key, _)| key))
+        .collect::<Vec<_>>()
+    {
+        let record = membership.read(|replica| Some(replica.intent(&Scope::System, &key)?.visible().clone()));
+        if let Some(record) = record.filter(|record| record.stamp.is_far_ahead_of(membership.stamp())) {
+            let writes = vec![IntentWrite { key, body: record.body }];
+            membership
+                .write_intent(Scope::System, &view_reader.author(author), writes)
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 /// The restrictions of the new certificate; `None` for an admin.

@@ -11,11 +11,11 @@ use overlay::name::Mtu;
 use serde::Serialize;
 
 use super::{Failure, error_chain, host, load_config};
-use crate::config::Config;
 use crate::config::args::Settings;
 use crate::config::resolve::Addresses;
+use crate::config::{Config, Etcd};
 use crate::ctl::args::Output;
-use crate::wallclock;
+use crate::{etcd, wallclock};
 
 /// 2025-01-01 in seconds since the epoch. A clock before that was never set.
 const EARLIEST_TIME: u64 = 1_735_689_600;
@@ -54,6 +54,14 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                     Outcome::Warning(format!("{damage}; the next start rebuilds it if the node has a peer")),
                 )
             }));
+            for (name, cluster) in [
+                ("discovery.etcd", config.discovery.etcd()?),
+                ("store.etcd", super::etcd_store(&config)?),
+            ] {
+                if let Some(cluster) = cluster {
+                    outcomes.push((name, reach_etcd(&cluster).await));
+                }
+            }
             outcomes.extend(ports::check(&config).await);
             (outcomes, Exit::Refused)
         }
@@ -84,6 +92,25 @@ impl Check {
             Outcome::Failed(message) => ("failed", message),
         };
         format!("{result:8} {}: {message}\n", self.name)
+    }
+}
+
+/// Reads from each server. A failure is only a warning, because the daemon runs without etcd.
+async fn reach_etcd(cluster: &Etcd) -> Outcome {
+    let failures = futures::future::join_all(cluster.servers.iter().map(async |server| {
+        let read = async {
+            etcd::with_timeout(
+                etcd::connect(cluster, server)
+                    .await?
+                    .get(format!("{}/", cluster.prefix), None),
+            )
+            .await
+        };
+        Some(format!("{}: {}", server.url(), read.await.err()?.explain(cluster)))
+    }));
+    match Vec::from_iter(failures.await.into_iter().flatten()) {
+        failures if failures.is_empty() => Outcome::Ok("all servers answer".to_owned()),
+        failures => Outcome::Warning(failures.join("; ")),
     }
 }
 

@@ -28,8 +28,8 @@ use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
     Applied, Apply, Attach, Attached, DeleteQuery, Deleted, Detached, Drop, Function, FunctionLoad, FunctionRemoved,
-    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenRequest, UserCertificate, UserInfo,
-    UserRequest, UserRevoked,
+    NodeIdentity, Object, Peer, Progress, Release, RemoveQuery, Status, Token, TokenInfo, TokenRequest,
+    UserCertificate, UserInfo, UserRequest, UserRevoked,
 };
 use crate::cluster::{anchors, ca, recovery, upgrade, users};
 use crate::display::name_nodes;
@@ -288,11 +288,11 @@ impl Backend for Node {
         to: Moment,
         dry_run: bool,
     ) -> Result<RolledBack, ApiError> {
-        rollback::rollback(&self.objects, author, domain, &to, dry_run).await
+        rollback::rollback(&self.objects, &self.endpoints, author, domain, &to, dry_run).await
     }
 
     async fn backup(&self) -> Result<Chunks, ApiError> {
-        backup::backup(&self.views, &self.objects.context.packages)
+        backup::backup(&self.views, &self.objects.context.packages, &self.endpoints.quarantine)
     }
 
     async fn conflicts(&self, domain: Option<&Label>) -> Result<Conflicts, ApiError> {
@@ -336,6 +336,29 @@ impl Backend for Node {
         let made = self.views.membership.create_token(request.uses, ttl).await;
         let token = made.map_err(|error| token_error(&error, &self.views))?;
         Ok(Token { token })
+    }
+
+    async fn tokens(&self) -> Result<Vec<TokenInfo>, ApiError> {
+        let tokens = self
+            .views
+            .membership
+            .tokens()
+            .await
+            .map_err(|error| token_error(&error, &self.views))?;
+        Ok(Vec::from_iter(tokens.into_iter().map(|token| TokenInfo {
+            id: token.id,
+            uses_left: token.uses_left,
+            expires: users::rfc3339(token.expires),
+        })))
+    }
+
+    async fn revoke_token(&self, author: &Author, id: String) -> Result<(), ApiError> {
+        tracing::info!(%author, id, "revoke a join token");
+        self.views
+            .membership
+            .revoke_token(id)
+            .await
+            .map_err(|error| token_error(&error, &self.views))
     }
 
     async fn anchors(&self) -> Result<Anchors, ApiError> {

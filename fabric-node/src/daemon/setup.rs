@@ -17,8 +17,11 @@ use crate::encryption::key_file::KeyFile;
 use crate::etcd_store::{self, RestoreError};
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
+use crate::retained::Retained;
 use crate::{ctl, discovery};
 
+/// The first node holds all restored claims of a domain, and more would leave no room for its other facts.
+const RESTORED_CLAIMS_MAX: usize = 3000;
 /// The default cluster name.
 const DEFAULT_CLUSTER_NAME: &str = "fabric";
 
@@ -74,10 +77,30 @@ pub(super) async fn init(
             out,
             "restored {objects} objects of {domains} domains as of {taken} from cluster {cluster_name} ({cluster})"
         )?;
+        restore_addresses(backup, &loaded.config.node.data, out)?;
     }
     let next =
         "start the node (`systemctl start fabric-node`), then make tokens for others with `fabricctl token create`";
     save_flags(loaded, &outcome, next, out)
+}
+
+/// Leaves the allocated addresses for the daemon to claim when it starts.
+fn restore_addresses(backup: &Backup, data: &Path, out: &mut impl Write) -> io::Result<()> {
+    let (retained, mut count) = (Retained::open(data), 0);
+    for (domain, endpoints) in &backup.allocations {
+        for (name, addresses) in endpoints.iter().take(RESTORED_CLAIMS_MAX) {
+            retained.update(domain, name.clone(), |entry| entry.addresses.clone_from(addresses));
+            count += 1;
+        }
+        for (name, addresses) in endpoints.iter().skip(RESTORED_CLAIMS_MAX) {
+            writeln!(
+                out,
+                "warning: {domain}/{name} keeps {addresses:?} only if you set its spec.addresses"
+            )?;
+        }
+    }
+    retained.save()?;
+    writeln!(out, "{count} endpoints keep their allocated IPv4 addresses")
 }
 
 /// Reads what `--restore` names: a file, `etcd` or `etcd:CLUSTER-ID`.
@@ -263,6 +286,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     purge_kernel(config, node, out).await?;
     service::delete_node(data, alone)?;
     quarantine::remove_files(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
+    Retained::remove_file(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     KeyFile::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     SavedFlags::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;

@@ -20,12 +20,13 @@ use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
 use crate::api::server::unix::{self, ServeError};
 use crate::api::types::Alarm;
+use crate::cluster::restamp;
 use crate::config::resolve::{Addresses, ResolveError};
 use crate::config::{Config, Etcd};
 use crate::context::Context;
 use crate::discovery;
 use crate::endpoint::local::LocalEndpoints;
-use crate::endpoint::{address_release, bound, precopy};
+use crate::endpoint::{address_release, bound, precopy, reinstate};
 use crate::etcd_store::EtcdStore;
 use crate::function::fetch;
 use crate::gateway;
@@ -39,6 +40,7 @@ use crate::reconcile::encryption::Encryptor;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::ViewReader;
 use crate::reconcile::{self, Handle, Parts, paths};
+use crate::retained::Retained;
 use crate::rpc;
 use crate::services;
 use crate::status::sources::StatusSources;
@@ -68,6 +70,7 @@ struct Startup<'a> {
     membership: Membership,
     addresses: Addresses,
     packages: Packages,
+    retained: Retained,
     tasks: &'a Tasks,
 }
 
@@ -108,6 +111,7 @@ pub(super) async fn start(
         membership: Membership::start(setup::membership_config(config, &host)?, handler(callee.clone())).await?,
         addresses,
         packages: Packages::in_data_directory(&config.node.data),
+        retained: Retained::open(&config.node.data),
         tasks: &groups.core,
     };
     credentials::request(config, &startup.membership, startup.tasks);
@@ -118,6 +122,8 @@ pub(super) async fn start(
         .map_err(Failure::datapath)?;
     let node = callee.get_or_init(|| Arc::new(node));
     wait_for_first_pass(&node.reconcile).await;
+    // No attach may take an address of the backup first. Any that are left are claimed in the background.
+    let _is_done = timeout(FIRST_PASS_TIMEOUT, reinstate::after_restore(&node.endpoints)).await;
     startup.start_services(node, channels);
     start_writers(node, unix, tcp, &groups.writers)?;
     Ok(Running {
@@ -209,6 +215,7 @@ impl Startup<'_> {
             addresses: addresses.clone(),
             tunnel_port: config.underlay.port,
             metrics: work.clone(),
+            retained: self.retained.clone(),
             quarantine: quarantine.clone(),
         });
         tasks.spawn(
@@ -269,6 +276,7 @@ impl Startup<'_> {
                 writes,
                 quarantine: quarantine.clone(),
                 precopies: Default::default(),
+                retained: self.retained.clone(),
             }),
             agent: agent.into(),
             views: views.clone(),
@@ -298,6 +306,7 @@ impl Startup<'_> {
         }
         let endpoints = &node.endpoints;
         tasks.spawn_graceful("address release", |stop| address_release::run(endpoints.clone(), stop));
+        tasks.spawn("timestamp correction", restamp::run(self.membership.clone()));
         tasks.spawn("connection pre-copy", precopy::run(endpoints.clone()));
         let (hold, held) = gateway::held::channel(sender.clone());
         tasks.spawn("DHCP and DNS", services::run(endpoints.clone(), punts, sender, hold));
@@ -383,7 +392,8 @@ fn handler(callee: Arc<OnceLock<Arc<Node>>>) -> CallHandler {
         Box::pin(async move {
             let node = node.as_deref().ok_or("the node is starting")?;
             let observe = |call: bytes::Bytes| async move { node.agent.answer(&call).await };
-            rpc::serve(&node.objects.context, &exports, &request, node, observe).await
+            let reinstate = |domain, since| reinstate::after_rollback(node.endpoints.clone(), domain, since);
+            rpc::serve(&node.objects.context, &exports, &request, node, observe, reinstate).await
         })
     })
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::address_transfer::claimant;
 use super::local::LocalEndpoints;
-use crate::api::types::error::ApiError;
+use crate::api::types::error::{ApiError, Code};
 use crate::display::node_names;
 use crate::write_lock::{Guard, Item};
 
@@ -27,6 +27,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long a recreated endpoint waits for its former address, which cannot be claimed while it is being released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of candidate addresses to try in one subnet before failing.
 const CANDIDATES_MAX: usize = 64;
 
@@ -64,6 +66,8 @@ pub(crate) struct PreviousAddresses<'a> {
     /// Whether to fail and retry later if another host has reserved one of the previous addresses for this endpoint.
     /// Otherwise the endpoint gets a new address.
     pub(crate) wait_for_holder: bool,
+    /// Whether the endpoint rather goes without an address than getting another.
+    pub(crate) is_exclusive: bool,
 }
 
 /// Claims any missing addresses of an endpoint that is attached on this host.
@@ -96,6 +100,32 @@ pub(crate) async fn claim_missing(
     Ok(())
 }
 
+/// Claims those of an endpoint's former addresses that it lacks and that are free, wherever it is attached.
+pub(super) async fn claim_former(
+    local: &LocalEndpoints,
+    domain: &Label,
+    name: &Label,
+    addresses: &[IpAddr],
+) -> Result<(), ApiError> {
+    let _guard = local.writes.lock_facts(domain, name).await;
+    let Some(view) = local.views.endpoint(domain, name) else {
+        return Ok(());
+    };
+    let before = PreviousAddresses {
+        addresses,
+        wait_for_holder: false,
+        is_exclusive: true,
+    };
+    let (writes, _claims) = claim_addresses(local, &view, name, before).await?;
+    if !writes.is_empty() {
+        local
+            .membership
+            .write_facts(Scope::Domain(domain.clone()), writes)
+            .await?;
+    }
+    Ok(())
+}
+
 /// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish, and the
 /// locks that keep this host's other endpoints from the addresses until then.
 pub(super) async fn claim_addresses(
@@ -107,7 +137,10 @@ pub(super) async fn claim_addresses(
     for _ in 0..ATTEMPTS_MAX {
         let (mut writes, mut guards, mut claimed) = (Vec::new(), Vec::new(), Vec::new());
         for subnet in view.subnets_without_address(name) {
-            let (claim, guard) = claim_in_subnet(local, view, name, subnet, before).await?;
+            let (claim, guard) = match claim_in_subnet(local, view, name, subnet, before).await {
+                Err(error) if before.is_exclusive && error.code == Code::Refused => continue,
+                result => result?,
+            };
             guards.push(guard);
             claimed.push((subnet, claim.address));
             writes.push(FactWrite {
@@ -175,7 +208,7 @@ fn reusable(local: &LocalEndpoints, view: &View, name: &Label) -> Vec<IpAddr> {
     })
 }
 
-fn exists(replica: &Replica, scope: &Scope, endpoint: &str) -> bool {
+pub(super) fn exists(replica: &Replica, scope: &Scope, endpoint: &str) -> bool {
     let object = replica.intent(scope, &Key::new(Kind::Endpoint.as_str(), endpoint));
     object.is_some_and(|versions| versions.visible().body.is_some())
 }
@@ -201,13 +234,23 @@ async fn claim_in_subnet(
         });
         (!is_taken).then_some((address, guard))
     };
-    let candidates = candidates(local, view, name, subnet, before.addresses).into_iter();
-    for (address, guard) in candidates.filter_map(reserve).take(CANDIDATES_MAX) {
-        match local
-            .membership
-            .take_over(scope.clone(), &claim_key(network, address), &absent)
-            .await
-        {
+    // A new container does not inherit the address of one with the same name.
+    let mut former = local.retained.addresses(domain, name);
+    former.retain(|_| before.is_exclusive || view.endpoints[name].spec.container.is_none());
+    let mut candidates = candidates(local, view, name, subnet, &[before.addresses, &former].concat());
+    candidates.retain(|address| !before.is_exclusive || before.addresses.contains(address));
+    for (address, guard) in candidates.into_iter().filter_map(reserve).take(CANDIDATES_MAX) {
+        let (key, began) = (claim_key(network, address), Instant::now());
+        let claimed = loop {
+            let claimed = local.membership.take_over(scope.clone(), &key, &absent).await;
+            let is_releasing =
+                matches!(claimed, Err(ClaimError::Held { holder, .. }) if holder == local.membership.id());
+            if !is_releasing || !former.contains(&address) || began.elapsed() >= RELEASE_TIMEOUT {
+                break claimed;
+            }
+            tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+        };
+        match claimed {
             Ok(claim) => {
                 let claim = AddressClaim {
                     network: network.to_string(),

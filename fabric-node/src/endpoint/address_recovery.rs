@@ -75,6 +75,7 @@ impl AddressRecovery {
             let before = PreviousAddresses {
                 addresses: had.map(Vec::as_slice).unwrap_or_default(),
                 wait_for_holder: !again,
+                is_exclusive: false,
             };
             let helped =
                 AssertUnwindSafe(address_claim::claim_missing(local, &domain, &endpoint, before)).catch_unwind();

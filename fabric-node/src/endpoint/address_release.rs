@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::address_recovery::AddressRecovery;
 use super::address_use::{AddressUse, PublishedClaims};
 use super::local::LocalEndpoints;
-use super::{address_transfer, tunnel_claims};
+use super::{address_claim, address_transfer, reinstate, tunnel_claims};
 use crate::api::types::Programmed;
 use crate::blocking::blocking;
 use crate::rpc;
@@ -89,8 +89,22 @@ struct AddressRelease {
 /// Periodically releases unused addresses and claims missing ones, for endpoints and tunnels, until `stop` is
 /// cancelled.
 pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
-    let all = async { tokio::join!(scan(&local), free(&local), address_transfer::run(&local)) };
+    let all = async {
+        tokio::join!(
+            scan(&local),
+            free(&local),
+            address_transfer::run(&local),
+            reinstate::after_restore(&local)
+        )
+    };
     stop.run_until_cancelled(all).await;
+    save_retained(&local);
+}
+
+fn save_retained(local: &LocalEndpoints) {
+    if let Err(error) = blocking(|| local.retained.save()) {
+        tracing::warn!(%error, "cannot record the deleted endpoints for a rollback");
+    }
 }
 
 async fn scan(local: &LocalEndpoints) {
@@ -112,6 +126,7 @@ async fn scan(local: &LocalEndpoints) {
             release.renew_witnesses(local, weak).await
         };
         let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(local));
+        save_retained(local);
         if let Err(error) = addresses.and(tunnels) {
             tracing::warn!(%error, "unused addresses cannot be released yet");
         }
@@ -278,6 +293,20 @@ async fn withdraw(local: &LocalEndpoints, domain: &DomainName, mut keys: Vec<Str
         Scope::Domain(domain.clone()),
         AddressUse::read(local, domain, &keys).unused(keys),
     );
+    let now = local.membership.stamp();
+    for claim in unused.iter().filter_map(|(key, _)| published.get(key)) {
+        if let Ok(name) = claim.endpoint.parse()
+            && !local
+                .membership
+                .read(|replica| address_claim::exists(replica, &scope, &claim.endpoint))
+        {
+            local.retained.update(domain, name, |entry| {
+                entry.deleted = entry.deleted.filter(|_| entry.port.is_some()).or(Some(now));
+                entry.addresses.retain(|address| *address != claim.address);
+                entry.addresses.insert(0, claim.address);
+            });
+        }
+    }
     let facts = unused.iter().filter_map(|(_, fact)| fact.clone());
     let writes = Vec::from_iter(facts.map(|key| FactWrite { key, body: None }));
     if !writes.is_empty() {

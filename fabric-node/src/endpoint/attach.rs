@@ -97,6 +97,7 @@ pub(super) async fn bind(
             return Err(error);
         }
     };
+    local.retained.forget_port(domain, name);
     let mut warnings: Vec<String> = published.move_notice.into_iter().collect();
     warnings.extend(wait_for_other_hosts(local, domain, &published.marks, asked + REMOTE_TIMEOUT).await);
     transfer.into_iter().for_each(conntrack::Transfer::finish);

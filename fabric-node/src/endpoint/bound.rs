@@ -240,7 +240,7 @@ fn needed_action(
     })
 }
 
-fn target(binding: &NodeBinding) -> Binding {
+pub(crate) fn target(binding: &NodeBinding) -> Binding {
     match binding.host {
         true => Binding::Host,
         false => Binding::Interface {

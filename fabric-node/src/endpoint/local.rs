@@ -10,6 +10,7 @@ use crate::api::types::error::ApiError;
 use crate::context::Context;
 use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::ViewReader;
+use crate::retained::Retained;
 use crate::write_lock::WriteLock;
 
 /// Handles to the parts of the daemon that endpoint operations use.
@@ -21,6 +22,7 @@ pub(crate) struct LocalEndpoints {
     /// Held from validating a change until the change is written, so that nothing intervenes.
     pub(crate) writes: Arc<WriteLock>,
     pub(crate) quarantine: Quarantine,
+    pub(crate) retained: Retained,
     pub(crate) precopies: Precopies,
 }
 

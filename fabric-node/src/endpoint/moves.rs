@@ -64,7 +64,7 @@ pub(crate) fn next(
         }));
     }
     let window = u64::try_from(WINDOW.as_millis()).unwrap_or(u64::MAX);
-    let recent = |stamp: &&Stamp| now.millis.saturating_sub(stamp.millis) < window;
+    let recent = |stamp: &&Stamp| now.millis.abs_diff(stamp.millis) < window;
     let recent: Vec<&Stamp> = attachment.moves.iter().filter(recent).collect();
     if recent.len() >= MOVES_IN_WINDOW {
         let oldest = recent[recent.len() - MOVES_IN_WINDOW].millis;

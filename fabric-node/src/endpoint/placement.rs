@@ -81,7 +81,7 @@ fn users(local: &LocalEndpoints, binding: &Binding) -> Vec<(Label, Label)> {
 }
 
 /// The interface or namespace that `fact` names, if the fact is an endpoint's attachment or standby port.
-pub(super) fn bound_to(fact: &Fact) -> Option<Binding> {
+pub(crate) fn bound_to(fact: &Fact) -> Option<Binding> {
     match FactKind::of(&fact.key) {
         Some(FactKind::Attachment) => Some(Attachment::decode(fact.body.as_ref()?).ok()?.binding),
         Some(FactKind::Standby) => Some(Standby::decode(fact.body.as_ref()?).ok()?.binding),

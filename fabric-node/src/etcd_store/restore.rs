@@ -91,6 +91,7 @@ async fn read_cluster(kv: &mut KvClient, prefix: &str, cluster: String, name: St
         software: env!("CARGO_PKG_VERSION").to_owned(),
     };
     Ok(Backup {
+        allocations: Default::default(),
         head,
         versions,
         objects,

@@ -2,22 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use fabric_client::backup::{FORMAT, Header, Writer};
+use fabric_client::backup::{Allocations, FORMAT, Header, Writer};
 use membership::id::{Label, Scope};
 use membership::replica::Siblings;
 use overlay::function::Digest;
 
 use crate::api::backend::Chunks;
 use crate::api::types::error::ApiError;
+use crate::blocking::blocking;
 use crate::display::rfc3339;
 use crate::packages::{self, Packages};
+use crate::reconcile::quarantine::Quarantine;
 use crate::reconcile::views::ViewReader;
 
 /// The size in bytes at which a chunk is sent.
 const CHUNK: usize = 64 * 1024;
 
 /// Takes a snapshot of this node's objects, and returns the backup as a stream of chunks.
-pub(crate) fn backup(view_reader: &ViewReader, packages: &Packages) -> Result<Chunks, ApiError> {
+pub(crate) fn backup(
+    view_reader: &ViewReader,
+    packages: &Packages,
+    quarantine: &Quarantine,
+) -> Result<Chunks, ApiError> {
     // A removed node's data is stale, and must not overwrite the last good backup.
     view_reader.membership.check_member()?;
     let objects: Vec<(Label, Siblings)> = view_reader.membership.read(|replica| {
@@ -41,7 +47,7 @@ pub(crate) fn backup(view_reader: &ViewReader, packages: &Packages) -> Result<Ch
         taken: rfc3339(view_reader.membership.stamp()),
         software: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let mut writer = Writer::default();
+    let mut writer = Writer::with_allocations(blocking(|| allocations(view_reader, quarantine)));
     let first = writer
         .head(&head)
         .map_err(|error| ApiError::internal(error.to_string()))?;
@@ -57,6 +63,28 @@ pub(crate) fn backup(view_reader: &ViewReader, packages: &Packages) -> Result<Ch
         objects: objects.into_iter(),
         writer: Some(writer),
     }))
+}
+
+/// Omits containers, which get new endpoints in a restored cluster, and domains whose records crash this node.
+fn allocations(view_reader: &ViewReader, quarantine: &Quarantine) -> Allocations {
+    let mut domains = view_reader.domains();
+    for (domain, _) in quarantine.list() {
+        domains.remove(&domain);
+    }
+    let domains = domains.into_iter().filter_map(|domain| {
+        let view = view_reader.read_endpoints(&domain)?;
+        let endpoints = view
+            .endpoints
+            .iter()
+            .filter(|(_, endpoint)| endpoint.spec.container.is_none());
+        Some((
+            domain,
+            endpoints
+                .map(|(name, endpoint)| (name.clone(), endpoint.claimed.clone()))
+                .collect(),
+        ))
+    });
+    domains.collect()
 }
 
 /// Yields the backup's lines in chunks. If an object cannot be encoded, it ends early without the trailer line.

@@ -24,10 +24,11 @@ const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The known versions of a domain's objects.
 pub(crate) async fn timeline(view_reader: &ViewReader, domain: &Label) -> Result<Timeline, ApiError> {
-    if !view_reader.domains().contains(domain) {
+    let versions = view_reader.membership.history(&scope(domain)).await?;
+    if versions.is_empty() && !view_reader.has_records(domain) {
         return Err(domain_not_found(domain));
     }
-    Ok(Timeline::new(view_reader.membership.history(&scope(domain)).await?))
+    Ok(Timeline::new(versions).corrected(view_reader.membership.stamp()))
 }
 
 /// Versions of a domain's objects, newest first.
@@ -52,7 +53,12 @@ pub(crate) async fn history(
             more = true;
             break;
         }
-        entries.push(history_entry(entry, &current, &names));
+        entries.push(history_entry(
+            entry,
+            timeline.time(entry.version.value()),
+            &current,
+            &names,
+        ));
     }
     Ok(History {
         domain: domain.to_string(),
@@ -77,13 +83,14 @@ fn current_versions(view_reader: &ViewReader, domain: &Label) -> BTreeMap<Digest
 
 fn history_entry(
     entry: &Entry<'_>,
+    time: Stamp,
     current: &BTreeMap<Digest, VersionState>,
     names: &BTreeMap<NodeId, Label>,
 ) -> HistoryEntry {
     let intent = entry.version.value();
     let state = current.get(&entry.version.digest());
     HistoryEntry {
-        stamp: rfc3339(intent.stamp),
+        stamp: rfc3339(time),
         version: version::of_record(entry.version),
         kind: intent.key.kind.to_string(),
         name: intent.key.name.to_string(),
@@ -192,7 +199,7 @@ fn stamp(timeline: &Timeline, domain: &Label, moment: &Moment) -> Result<Stamp, 
             let found = entries
                 .iter()
                 .find(|entry| version::of_record(entry.version) == *wanted);
-            found.map(|entry| entry.version.value().stamp).ok_or_else(|| {
+            found.map(|entry| timeline.time(entry.version.value())).ok_or_else(|| {
                 ApiError::not_found(format!(
                     "no version {wanted} is known here in domain {domain}; `fabricctl history -d {domain}` lists those that are"
                 ))

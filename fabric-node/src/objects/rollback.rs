@@ -1,14 +1,15 @@
-//! Restores a domain's objects to a past time, as one batch.
+//! Restores a domain's objects to a past time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use membership::id::{Label, NodeId};
 use membership::record::{BATCH_RECORDS_MAX, Intent, Key};
 use membership::replica::Siblings;
-use membership::service::{ExpectedVersions, IntentWrite, WriteError};
-use overlay::admission::admit;
+use membership::service::{ExpectedVersions, IntentWrite, Mark, WriteError};
 use overlay::admission::privilege::protected_objects;
-use overlay::catalogue::Catalogue;
+use overlay::admission::{self, Outcome, admit, order};
+use overlay::catalogue::{Catalogue, Contents};
 use overlay::object::{Kind, Object, Spec};
 use overlay::view::View;
 
@@ -22,18 +23,21 @@ use crate::api::types::error::{ApiError, Code, Detail};
 use crate::api::types::moment::Moment;
 use crate::blocking::blocking;
 use crate::display::{node_names, rfc3339, title};
+use crate::endpoint::local::LocalEndpoints;
+use crate::endpoint::reinstate;
 use crate::etcd_store::WriteFailure;
 
 /// Restores a domain's objects to their state at `to`.
 pub(crate) async fn rollback(
     store: &ObjectStore,
+    endpoints: &Arc<LocalEndpoints>,
     author: &Author,
     domain: &Label,
     to: &Moment,
     dry_run: bool,
 ) -> Result<RolledBack, ApiError> {
     let reach = if dry_run { Reach::Local } else { Reach::Cluster };
-    let (writer, _guard) = store.lock_domain(author, domain, reach).await?;
+    let (writer, guards) = store.lock_domain(author, domain, reach).await?;
     let mut changes = history::changes(&store.views, domain, to).await?;
     skip_containers(&mut changes.changes);
     if let Author::Restricted(..) = author {
@@ -54,23 +58,74 @@ pub(crate) async fn rollback(
     if obstacles.is_empty() {
         obstacles = blocking(|| admission_errors(store.views.catalogue([domain]), domain, &changes));
     }
-    check_feasible(domain, &changes, obstacles)?;
-    let done = RolledBack {
+    if !obstacles.is_empty() {
+        let message = format!("domain {domain} cannot be rolled back; nothing was changed");
+        return Err(ApiError {
+            code: Code::Refused,
+            message,
+            details: obstacles,
+        });
+    }
+    let mut done = RolledBack {
+        warnings: Vec::new(),
         domain: domain.to_string(),
         to: rfc3339(changes.at),
         dry_run,
         objects: changes.changes.iter().map(rolled_back_object).collect(),
     };
-    if !dry_run && !changes.changes.is_empty() {
-        let author = store.views.author(author);
-        write((store, &writer), &author, domain, changes.changes).await?;
-        tracing::info!(%author, %domain, to = %done.to, objects = done.objects.len(), "rolled back");
+    if dry_run {
+        return Ok(done);
+    }
+    // A rollback without changes completes an earlier one.
+    let reinstates = done.objects.is_empty() || done.objects.iter().any(|object| object.action == Written::Created);
+    let (author, mut marks) = (store.views.author(author), Vec::new());
+    for batch in batches(&store.views.catalogue([domain]), domain, &changes.changes) {
+        marks.push(write((store, &writer), &author, domain, batch, &changes.changes).await?);
+    }
+    drop((guards, writer));
+    tracing::info!(%author, %domain, to = %done.to, objects = done.objects.len(), "rolled back");
+    if reinstates {
+        done.warnings = reinstate::on_all_hosts(endpoints, domain, changes.at, &marks).await;
     }
     Ok(done)
 }
 
+/// One batch if the changes fit, and otherwise the batches of an equivalent apply.
+fn batches(catalogue: &Catalogue, domain: &Label, changes: &[Change]) -> Vec<Vec<order::Write>> {
+    let (mut restored, mut deleted, mut last) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, Change { key, then, .. }) in changes.iter().enumerate() {
+        let body = then.as_ref().and_then(|then| then.value().body.clone());
+        // The fence of an interrupted attempt must stay until the end.
+        let known = Kind::of_key(key).filter(|(_, name)| name.as_str() != order::FENCE);
+        match (known, body) {
+            (Some(object), None) => deleted.push(object),
+            (Some((kind, name)), Some(body)) if let Ok(spec) = Spec::decode(kind, &body) => {
+                let object = Object {
+                    domain: domain.clone(),
+                    name,
+                    spec,
+                };
+                restored.push(admission::Change {
+                    index,
+                    object,
+                    outcome: Outcome::Configured,
+                });
+            }
+            (_, body) => last.push((key.clone(), body)),
+        }
+    }
+    let mut batches = order::batches(
+        catalogue.domain(domain).unwrap_or(&Contents::default()),
+        &restored,
+        &deleted,
+    )
+    .batches;
+    batches.extend(last.chunks(BATCH_RECORDS_MAX).map(<[_]>::to_vec));
+    batches
+}
+
 /// Container runtimes own their endpoints, so a rollback neither restores nor deletes them, unless it deletes their
-/// network.
+/// network. The hosts recreate those of running containers.
 fn skip_containers(changes: &mut Vec<Change>) {
     let deleted: BTreeSet<Key> = changes
         .iter()
@@ -110,45 +165,31 @@ async fn write(
     (store, writer): (&ObjectStore, &ObjectWriter<'_>),
     author: &str,
     domain: &Label,
-    changes: Vec<Change>,
-) -> Result<(), ApiError> {
+    batch: Vec<order::Write>,
+    changes: &[Change],
+) -> Result<Mark, ApiError> {
     let (mut writes, mut preconditions) = (Vec::new(), Vec::new());
-    for Change { key, then, now } in changes {
-        preconditions.push(ExpectedVersions {
-            key: key.clone(),
-            versions: now.as_ref().map(Siblings::digest),
-        });
-        let body = then.and_then(|then| then.value().body.clone());
+    for (key, body) in batch {
+        if let Ok(index) = changes.binary_search_by_key(&&key, |change| &change.key)
+            && &*key.name != order::FENCE
+        {
+            let versions = changes[index].now.as_ref().map(Siblings::digest);
+            preconditions.push(ExpectedVersions {
+                key: key.clone(),
+                versions,
+            });
+        }
         let body = body.map(|body| version::inherit_age(store, &scope(domain), &key, body));
         writes.push(IntentWrite { key, body });
     }
     let written = writer.write(scope(domain), author, writes, preconditions).await;
-    written.map(drop).map_err(|error| match error {
+    written.map_err(|error| match error {
         WriteFailure::Replica(WriteError::Changed(key)) => ApiError::try_again(format!(
-            "{} was changed concurrently; nothing was changed: try again",
+            "{} was changed concurrently; repeat the rollback",
             display_name(domain, &key)
         )),
         other => other.into(),
     })
-}
-
-fn check_feasible(domain: &Label, changes: &Changes, details: Vec<Detail>) -> Result<(), ApiError> {
-    let count = changes.changes.len();
-    if !details.is_empty() {
-        let message = format!("domain {domain} cannot be rolled back; nothing was changed");
-        return Err(ApiError {
-            code: Code::Refused,
-            message,
-            details,
-        });
-    }
-    if count > BATCH_RECORDS_MAX {
-        return Err(ApiError::refused(format!(
-            "{count} objects of domain {domain} differ, and at most {BATCH_RECORDS_MAX} can change at once: go back in steps, \
-             to versions in between that `fabricctl history -d {domain}` shows"
-        )));
-    }
-    Ok(())
 }
 
 fn obstacle(domain: &Label, key: &Key, message: impl Into<String>) -> Detail {
@@ -325,21 +366,6 @@ mod tests {
         assert_eq!(
             rolled_back_object(&changes(None, &writer).changes[0]).action,
             Written::Deleted
-        );
-    }
-
-    #[test]
-    fn oversized_rollback_is_refused_with_advice() {
-        let mut writer = Writer::new();
-        let then = writer.write_lan(1, Some("10.0.0.0/24"));
-        let mut changes = changes(Some(then), &writer);
-        assert_eq!(check_feasible(&label("red"), &changes, Vec::new()), Ok(()));
-        let one = changes.changes[0].clone();
-        changes.changes = vec![one; BATCH_RECORDS_MAX + 1];
-        let error = check_feasible(&label("red"), &changes, Vec::new()).expect_err("too many");
-        assert!(
-            error.message.contains("257 objects") && error.message.contains("in steps"),
-            "{error}"
         );
     }
 }

@@ -17,6 +17,7 @@ use super::inputs::Basis;
 use super::local_ids::LocalIds;
 use super::quarantine::{Attempt, Panicked};
 use super::withdraw::{LocalFacts, OutdatedFact};
+use crate::retained::{Entry, Port};
 
 /// Timeout for applying one domain to the datapath.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -237,21 +238,27 @@ impl Pass<'_> {
 
     /// Withdraws this host's facts about endpoints that moved to another host, were deleted or were detached. Each fact
     /// is checked again first: the endpoint may have been recreated or reattached while the datapath removed its port.
-    async fn withdraw_outdated(&self, outdated: Vec<OutdatedFact>) -> Result<(), String> {
+    async fn withdraw_outdated(&self, mut outdated: Vec<OutdatedFact>) -> Result<(), String> {
         let (domain, membership) = (self.domain, &self.host.membership);
         let (scope, here) = (Scope::Domain(domain.clone()), membership.id());
-        let is_current = |fact: &OutdatedFact| {
-            membership.read(|replica| {
-                let own = LocalFacts {
-                    replica,
-                    scope: &scope,
-                    here,
-                };
-                own.is_still_outdated(fact)
-            })
-        };
-        let outdated = outdated.into_iter().filter(is_current);
-        let writes: Vec<_> = outdated.map(|fact| (fact.write, fact.version)).collect();
+        let ports = membership.read(|replica| {
+            let own = LocalFacts {
+                replica,
+                scope: &scope,
+                here,
+            };
+            outdated.retain(|fact| own.is_still_outdated(fact));
+            Vec::from_iter(outdated.iter().filter_map(|fact| own.deleted_port(fact)))
+        });
+        for (name, binding, hosted) in ports {
+            let retained = Entry {
+                deleted: Some(membership.stamp()),
+                addresses: Vec::new(),
+                port: Some(Port::new(binding, hosted)),
+            };
+            self.host.retained.update(domain, name, |entry| *entry = retained);
+        }
+        let writes = Vec::from_iter(outdated.into_iter().map(|fact| (fact.write, fact.version)));
         if writes.is_empty() {
             return Ok(());
         }

@@ -23,6 +23,7 @@ use super::views::ViewReader;
 use super::vtep;
 use crate::config::resolve::Addresses;
 use crate::metrics::WorkMetrics;
+use crate::retained::Retained;
 
 const APPLIANCE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -44,6 +45,7 @@ pub(super) struct Host {
     pub(super) passes_started: AtomicU64,
     pub(super) metrics: WorkMetrics,
     pub(super) quarantine: Quarantine,
+    pub(super) retained: Retained,
     pub(super) requests: mpsc::UnboundedSender<Request>,
 }
 

@@ -17,6 +17,7 @@ pub(crate) use self::scheduler::Reconciler;
 use self::views::ViewReader;
 use crate::config::resolve::Addresses;
 use crate::metrics::WorkMetrics;
+use crate::retained::Retained;
 
 pub(crate) mod announce;
 pub(crate) mod applied;
@@ -56,6 +57,7 @@ pub(crate) struct Parts {
     pub(crate) tunnel_port: u16,
     pub(crate) metrics: WorkMetrics,
     pub(crate) quarantine: Quarantine,
+    pub(crate) retained: Retained,
 }
 
 /// Creates the task for an open datapath. [`Reconciler::run`] drives it.
@@ -78,6 +80,7 @@ pub(crate) fn new(parts: Parts) -> (Reconciler, Handle) {
         passes_started: Default::default(),
         metrics: parts.metrics,
         quarantine: parts.quarantine,
+        retained: parts.retained,
         requests,
     });
     let handle = Handle {

@@ -132,6 +132,7 @@ async fn reconciler() -> Arc<Host> {
         ipv6: None,
     };
     let parts = Parts {
+        retained: Default::default(),
         views: ViewReader::new(membership),
         sender: datapath.services().unwrap().1.into(),
         datapath,

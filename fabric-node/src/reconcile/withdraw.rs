@@ -9,7 +9,7 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Fact, Key};
 use membership::replica::{Replica, hosted};
 use membership::service::FactWrite;
-use overlay::fact::{Attachment, Content, Detachment, FactKind};
+use overlay::fact::{Attachment, Binding, Content, Detachment, FactKind};
 use overlay::name::EndpointName;
 use overlay::object::Kind;
 use overlay::view::workload::{Learned, Standby};
@@ -125,6 +125,19 @@ impl LocalFacts<'_> {
     /// Whether the fact is still outdated, that is, its deleted endpoint has not been recreated.
     pub(crate) fn is_still_outdated(&self, fact: &OutdatedFact) -> bool {
         !fact.deleted || self.is_deleted(&fact.write.key.name)
+    }
+
+    /// If the fact is a deleted endpoint's attachment: the endpoint, its binding, and its spec if this host hosts it.
+    pub(crate) fn deleted_port(&self, fact: &OutdatedFact) -> Option<(Label, Binding, Option<Body>)> {
+        let key = Some(&fact.write.key).filter(|key| fact.deleted && FactKind::Attachment.matches(key))?;
+        let attachment = Attachment::decode(self.replica.fact(self.scope, self.here, key)?.body.as_ref()?).ok()?;
+        let name = key.name.parse().ok()?;
+        let hosted = self.replica.hosted(self.scope, &Kind::Endpoint.key(&name));
+        Some((
+            name,
+            attachment.binding,
+            hosted.and_then(|object| object.visible().body.clone()),
+        ))
     }
 
     fn is_deleted(&self, endpoint: &str) -> bool {

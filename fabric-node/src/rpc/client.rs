@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use datapath::{EvpnStatus, InboundConnection, StepReport};
+use membership::hlc::Stamp;
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
 use overlay::function::Digest;
@@ -158,6 +159,17 @@ pub(crate) async fn health(membership: &Membership, host: NodeId, timeout: Durat
     Ok(wire::decode(
         &membership.call(host, wire::encode(&Request::Health)?, timeout).await?,
     )?)
+}
+
+pub(crate) async fn reinstate(
+    membership: &Membership,
+    host: NodeId,
+    domain: &Label,
+    since: Stamp,
+    timeout: Duration,
+) -> Result<Vec<String>, RpcError> {
+    let request = wire::encode(&Request::Reinstate(domain.clone(), since))?;
+    Ok(wire::decode(&membership.call(host, request, timeout).await?)?)
 }
 
 /// Passes an encoded call to another host's observer, and returns its encoded reply.

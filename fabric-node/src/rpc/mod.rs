@@ -7,7 +7,7 @@ mod server;
 mod transfer;
 mod wire;
 
-pub(crate) use self::client::{Client, health, observe};
+pub(crate) use self::client::{Client, health, observe, reinstate};
 pub(crate) use self::confirm::confirm;
 pub(crate) use self::pages::Exports;
 pub(crate) use self::server::serve;

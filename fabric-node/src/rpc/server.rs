@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use datapath::{Datapath, Exporter};
 use ipnet::IpNet;
+use membership::hlc::Stamp;
+use membership::id::Label;
 use tokio::time::Instant;
 
 use super::pages::Exports;
@@ -19,15 +21,19 @@ use crate::reconcile::gateways;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Answers an encoded request. The calls of traces and captures go to `observe`.
-pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>>(
+pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>, Warnings: Future<Output = Vec<String>>>(
     context: &Context,
     exports: &Exports,
     request: &[u8],
     daemon: &dyn Backend,
     observe: impl FnOnce(Bytes) -> Reply,
+    reinstate: impl FnOnce(Label, Stamp) -> Warnings,
 ) -> Result<Bytes, String> {
     match wire::decode(request).map_err(|error| error.to_string())? {
         Request::Observe(call) => observe(call).await,
+        Request::Reinstate(domain, since) => {
+            wire::encode(&reinstate(domain, since).await).map_err(|error| error.to_string())
+        }
         Request::Health => {
             let status = daemon.status().await.map_err(|error| error.to_string())?;
             let endpoints = status.domains.iter().map(|domain| domain.here).sum();
@@ -103,7 +109,9 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         }
         Request::Closed(blocks) => closed(blocks, None).await?,
         Request::ClosedAfter(blocks, after) => closed(blocks, Some(after)).await?,
-        Request::Observe(_) | Request::Health => return Err(ApiError::internal("this call has its own handler")),
+        Request::Observe(_) | Request::Health | Request::Reinstate(..) => {
+            return Err(ApiError::internal("this call has its own handler"));
+        }
         Request::Gateways => Response::Gateways(gateways::reports(reconcile)),
         Request::Bgp(destination) => Response::Bgp(gateways::routing_report(reconcile, destination)),
         Request::Evpn(vni) => Response::Evpn(

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use datapath::{EvpnStatus, InboundConnection, StepReport};
 use ipnet::IpNet;
+use membership::hlc::Stamp;
 use membership::id::Label;
 use membership::service::Mark;
 use overlay::forwarding::TrackedConnection;
@@ -84,6 +85,8 @@ pub(crate) enum Request {
     },
     /// Its answer is a [`Health`].
     Health,
+    /// Brings back the addresses and ports of the endpoints deleted after a time. Its answer is a list of warnings.
+    Reinstate(Label, Stamp),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -120,6 +120,7 @@ pub(super) fn rolled_back(domain: &Label, dry_run: bool) -> Result<RolledBack, A
         as_of,
     };
     Ok(RolledBack {
+        warnings: Vec::new(),
         domain: domain.to_string(),
         to: text("2026-01-02T03:04:03Z"),
         dry_run,

@@ -120,8 +120,8 @@ pub enum Refusal {
     /// The token does not exist, or the secret is wrong.
     #[error("this anchor does not know the token")]
     Unknown,
-    /// Other nodes have spent all its uses.
-    #[error("the token is used up")]
+    /// Other nodes have spent all its uses, or it was revoked.
+    #[error("the token is used up or revoked")]
     UsedUp,
     /// The token has expired.
     #[error("the token has expired")]
@@ -189,7 +189,43 @@ struct NameReservation {
     at: Duration,
 }
 
+/// A usable token, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenSummary {
+    /// In hexadecimal.
+    pub id: String,
+    /// How many more nodes it admits.
+    pub uses_left: u32,
+    /// Since 1970-01-01 UTC.
+    pub expires: Duration,
+}
+
+impl Entry {
+    /// A token with far more than the longest lifetime left was created while the clock was ahead.
+    fn is_expired(&self, now: Duration) -> bool {
+        self.expires <= now || self.expires > now + 2 * TTL_MAX
+    }
+}
+
 impl Tokens {
+    pub(crate) fn usable(&self, now: Duration) -> Vec<TokenSummary> {
+        let valid = self.entries.iter().filter(|(_, entry)| !entry.is_expired(now));
+        let summaries = valid.map(|(id, entry)| TokenSummary {
+            id: data_encoding::HEXLOWER.encode(&id.0),
+            uses_left: entry.uses.saturating_sub(entry.bound.len() as u32),
+            expires: entry.expires,
+        });
+        summaries.filter(|token| token.uses_left > 0).collect()
+    }
+
+    pub(crate) fn revoke(&mut self, hex_id: &str) {
+        let matching = self
+            .entries
+            .iter_mut()
+            .filter(|(id, _)| data_encoding::HEXLOWER.encode(&id.0) == hex_id);
+        matching.for_each(|(_, entry)| entry.uses = 0);
+    }
+
     /// Records a token that admits `uses` nodes until `now + ttl`. `id` and `secret` must be random.
     pub fn create(
         &mut self,
@@ -231,7 +267,7 @@ impl Tokens {
         if let Some(bound) = entry.bound.iter().find(|bound| bound.key == *key) {
             return Ok(Redeemed::Again(bound.certificate.clone()));
         }
-        if entry.expires <= now {
+        if entry.is_expired(now) {
             return Err(Refusal::Expired);
         }
         if entry.bound.len() >= entry.uses as usize {
@@ -289,7 +325,7 @@ impl Tokens {
 }
 
 fn is_recent(at: Duration, now: Duration) -> bool {
-    at.saturating_add(NAME_RESERVATION_TTL) > now
+    at.abs_diff(now) < NAME_RESERVATION_TTL
 }
 
 fn hash(secret: &Secret) -> [u8; 32] {

@@ -83,5 +83,5 @@ fn spiffe_id(uri: &str) -> Option<(ClusterId, Label, Option<Role>)> {
         }
         _ => return None,
     };
-    Some((cluster.parse().ok()?, name.parse().ok()?, role))
+    Some((cluster.parse().ok()?, Label::of_user(name).ok()?, role))
 }

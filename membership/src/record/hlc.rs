@@ -19,6 +19,12 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// Whether it is so far after `now` that one of the two clocks must be wrong.
+    #[must_use]
+    pub fn is_far_ahead_of(self, now: Self) -> bool {
+        self.millis.saturating_sub(now.millis) > LEAD_MAX_MILLIS
+    }
+
     /// The next timestamp, in the same millisecond unless the logical counter overflows.
     #[must_use]
     pub fn next(self) -> Self {

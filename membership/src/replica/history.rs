@@ -19,6 +19,8 @@ pub struct Timeline {
     objects: BTreeMap<Key, Vec<Signed<Intent>>>,
     /// The IDs (writer and counter) of all versions in `objects`.
     dots: BTreeSet<Dot>,
+    /// The estimated times of the versions that were written with a wrong clock.
+    corrections: BTreeMap<Dot, Stamp>,
 }
 
 /// The state of an object at a given time.
@@ -64,12 +66,70 @@ impl Timeline {
                 objects.entry(version.value().key.clone()).or_default().push(version);
             }
         }
-        for versions in objects.values_mut() {
-            versions.sort_unstable_by_key(rank);
-        }
         let all = objects.values().flatten();
         let dots = all.map(|version| version.value().dot).collect();
-        Self { objects, dots }
+        Self {
+            objects,
+            dots,
+            corrections: BTreeMap::new(),
+        }
+        .sorted()
+    }
+
+    /// Dates each version from the future just after the writes that are known to precede it. Otherwise, a rollback to
+    /// any time would undo it.
+    #[must_use]
+    pub fn corrected(mut self, now: Stamp) -> Self {
+        let all = || self.objects.values().flatten().map(Signed::value);
+        let (mut wrong, right): (Vec<_>, Vec<_>) = all().partition(|version| version.stamp.is_far_ahead_of(now));
+        if wrong.is_empty() {
+            return self;
+        }
+        let first = right.iter().map(|version| version.stamp).min().unwrap_or_default();
+        let mut times = BTreeMap::from_iter(right.iter().map(|version| (version.dot, version.stamp)));
+        wrong.sort_unstable_by_key(|version| (version.stamp, version.dot));
+        for batch in wrong.chunk_by(|a, b| (a.stamp, a.dot.writer) == (b.stamp, b.dot.writer)) {
+            let own = times
+                .range(
+                    Dot {
+                        counter: 0,
+                        ..batch[0].dot
+                    }..batch[0].dot,
+                )
+                .next_back()
+                .map(|(_, time)| time);
+            let replaced = batch
+                .iter()
+                .flat_map(|version| dots(&version.context))
+                .filter_map(|dot| times.get(&dot));
+            let millis = match replaced.chain(own).max() {
+                Some(earlier) => earlier.millis + 1,
+                None => first.millis.saturating_sub(1),
+            };
+            let dated = batch.iter().map(|version| (version.dot, Stamp { millis, logical: 0 }));
+            times.extend(dated.clone());
+            self.corrections.extend(dated);
+        }
+        self.sorted()
+    }
+
+    /// When a version was written.
+    #[must_use]
+    pub fn time(&self, version: &Intent) -> Stamp {
+        self.corrections.get(&version.dot).copied().unwrap_or(version.stamp)
+    }
+
+    fn sorted(mut self) -> Self {
+        let mut objects = std::mem::take(&mut self.objects);
+        for versions in objects.values_mut() {
+            versions.sort_unstable_by_key(|version| self.rank(version));
+        }
+        Self { objects, ..self }
+    }
+
+    /// The sort key of versions. Of concurrent ones, the highest is visible.
+    fn rank(&self, version: &Signed<Intent>) -> impl Ord + use<> {
+        (self.time(version.value()), version.value().dot.writer, version.digest())
     }
 
     /// The keys of the objects that have at least one version in the timeline.
@@ -85,7 +145,7 @@ impl Timeline {
             .values()
             .flat_map(|versions| self.entries_of(versions))
             .collect();
-        entries.sort_unstable_by_key(|entry| std::cmp::Reverse(rank(entry.version)));
+        entries.sort_unstable_by_key(|entry| std::cmp::Reverse(self.rank(entry.version)));
         entries
     }
 
@@ -93,7 +153,8 @@ impl Timeline {
     #[must_use]
     pub fn at(&self, key: &Key, moment: Stamp) -> ObjectState<'_> {
         let versions = self.objects.get(key).map(Vec::as_slice).unwrap_or_default();
-        let (before, after) = versions.split_at(versions.partition_point(|version| version.value().stamp <= moment));
+        let (before, after) =
+            versions.split_at(versions.partition_point(|version| self.time(version.value()) <= moment));
         if self.has_gap(before, after) {
             return ObjectState::Unknown;
         }
@@ -145,11 +206,6 @@ fn is_latest(version: &Intent, others: &[&Intent]) -> bool {
 
 fn dots(context: &VersionVector) -> impl Iterator<Item = Dot> {
     context.0.iter().map(|(&writer, &counter)| Dot { writer, counter })
-}
-
-/// The sort key of object versions: by timestamp first. Of concurrent versions, the highest is the visible one.
-fn rank(version: &Signed<Intent>) -> impl Ord + use<> {
-    (version.value().stamp, version.value().dot.writer, version.digest())
 }
 
 #[cfg(test)]

@@ -118,6 +118,15 @@ impl Etcd {
         Ok(String::from_utf8(run(&mut self.etcdctl(&MEMBERS, arguments))?.stdout)?)
     }
 
+    /// The metrics of all members.
+    pub(super) fn metrics(&self) -> Result<String> {
+        let mut curl = command(&self.netns, "curl");
+        curl.args("-sSm5 --noproxy * --cacert ca.pem --cert client.pem --key client.key".split(' '));
+        curl.current_dir(&self.folder)
+            .args(MEMBERS.map(|member| client_url(member) + "/metrics"));
+        Ok(String::from_utf8(run(&mut curl)?.stdout)?)
+    }
+
     fn statuses(&self) -> Result<Vec<Value>> {
         Ok(serde_json::from_str(&self.ctl("endpoint status -w json")?)?)
     }

@@ -44,6 +44,7 @@ pub(crate) fn main() -> ExitCode {
         vec![
             step("an_existing_cluster_switches_to_etcd_node_by_node", switch_on),
             step("concurrent_writers_are_serialized", concurrent),
+            step("lease_renewals_count_as_successful_requests", renewals),
             step("writes_survive_a_killed_leader", killed_leader),
             step("a_paused_node_catches_up_after_a_compaction", compaction),
             step("a_full_quota_fails_writes_until_it_is_cleared", full_quota),
@@ -326,9 +327,32 @@ fn deleted_keys(site: &Site) -> Result<()> {
     site.recovers()
 }
 
+fn renewals(site: &Site) -> Result<()> {
+    eventually("a renewal that etcd counts as a success", || {
+        let metrics = site.etcd.metrics()?;
+        let mut counted = metrics
+            .lines()
+            .filter(|line| line.contains("\"LeaseKeepAlive\"") && !line.ends_with(" 0"));
+        ensure!(counted.any(|line| line.contains("grpc_code=\"OK\"")));
+        Ok(())
+    })
+}
+
 fn outage(site: &Site) -> Result<()> {
     let (lab, name) = (&site.lab, site.write("fab1")?);
+    let check = || -> Result<String> {
+        let config = lab.host_folder("fab1").join("config.toml");
+        Ok(String::from_utf8(
+            lab.program("fab1", "fabric-node")
+                .args(["check", "--config"])
+                .arg(config)
+                .output()?
+                .stdout,
+        )?)
+    };
+    contains(&check()?, &["ok       store.etcd"])?;
     site.etcd.kill(&MEMBERS)?;
+    contains(&check()?, &["warning  store.etcd"])?;
     lab.sh(&["kill", "fab2"])?;
     lab.sh(&["start", "fab2"])?;
     for host in HOSTS {
@@ -338,6 +362,12 @@ fn outage(site: &Site) -> Result<()> {
         )?;
         eventually("the alarm", || contains(&site.alarms(host)?, &["store-unavailable"]))?;
     }
+    ensure!(
+        lab.try_ctl("fab1", &["status", "--wait", "--timeout", "1"])?
+            .status
+            .code()
+            == Some(75)
+    );
     let refused = lab.try_ctl("fab1", &["delete", "endpoint", &name, "-d", "shop"])?;
     ensure!(refused.status.code() == Some(75), "{refused:?}");
     check_connectivity(lab.workload("red-web-1")?, lab.workload("red-web-2")?)?;

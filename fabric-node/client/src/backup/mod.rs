@@ -1,5 +1,5 @@
 //! The backup format: the objects of all domains as JSON lines, written by any node and read by `fabric-node init
-//! --restore`. A backup contains no keys and no host facts. This module uses no socket, replica or clock.
+//! --restore`. A backup contains no keys and no attachments. This module uses no socket, replica or clock.
 //!
 //! ```text
 //! {"fabric_backup":1,"cluster":"…","cluster_name":"fabric","node_name":"h1","taken":"…","software":"…"}
@@ -15,6 +15,10 @@
 mod read;
 mod write;
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use membership::id::Label;
 use membership::record::Body;
 pub use read::{Backup, BackupError, SavedVersion, read};
 use serde::{Deserialize, Serialize};
@@ -25,6 +29,9 @@ pub use crate::compat::*;
 
 /// The format that this release writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
+
+/// The allocated addresses, by domain and endpoint.
+pub type Allocations = BTreeMap<Label, BTreeMap<Label, Vec<IpAddr>>>;
 
 /// The first line, which describes the backup's origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +58,9 @@ struct ObjectLine {
     kind: String,
     name: String,
     versions: Vec<Version>,
+    /// An endpoint's allocated addresses. Releases up to 0.3 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    addresses: Vec<IpAddr>,
 }
 
 /// One version of an object.

@@ -9,7 +9,7 @@ use overlay::manifest;
 use overlay::object::Kind;
 use sha2::{Digest as _, Sha256};
 
-use super::{FORMAT, Header, ObjectLine, PackageLine, Trailer, Version};
+use super::{Allocations, FORMAT, Header, ObjectLine, PackageLine, Trailer, Version};
 
 /// Maximum line length in bytes, enough for an object with any realistic number of versions.
 const LINE_MAX: u64 = 16 * 1024 * 1024;
@@ -25,6 +25,8 @@ pub struct Backup {
     pub objects: u64,
     /// The packages of its Functions.
     pub packages: Vec<Vec<u8>>,
+    /// The addresses that its endpoints had besides those in their specs.
+    pub allocations: Allocations,
 }
 
 /// A version of an object.
@@ -95,8 +97,9 @@ pub fn read(mut from: impl BufRead) -> Result<Backup, BackupError> {
         }
         if let Ok(tail) = serde_json::from_slice::<Trailer>(&next) {
             verify_trailer(&tail, digest, lines.len(), &mut from)?;
-            let versions = versions(&lines)?;
+            let (versions, allocations) = objects(&lines)?;
             return Ok(Backup {
+                allocations,
                 head,
                 versions,
                 objects: tail.objects,
@@ -143,8 +146,8 @@ fn verify_trailer(tail: &Trailer, digest: Sha256, objects: usize, from: &mut imp
     Ok(())
 }
 
-fn versions(lines: &[Vec<u8>]) -> Result<Vec<SavedVersion>, BackupError> {
-    let mut all = Vec::new();
+fn objects(lines: &[Vec<u8>]) -> Result<(Vec<SavedVersion>, Allocations), BackupError> {
+    let (mut all, mut allocations) = (Vec::new(), Allocations::new());
     for (index, bytes) in lines.iter().enumerate() {
         // Line numbers start at 1, and line 1 is the header.
         let wrong = |why: String| BackupError::Line { line: index + 2, why };
@@ -152,8 +155,13 @@ fn versions(lines: &[Vec<u8>]) -> Result<Vec<SavedVersion>, BackupError> {
         for version in &line.versions {
             all.push(parse_version(&line, version).map_err(wrong)?);
         }
+        if !line.addresses.is_empty()
+            && let (Ok(domain), Ok(name)) = (line.domain.parse(), line.name.parse())
+        {
+            allocations.entry(domain).or_default().insert(name, line.addresses);
+        }
     }
-    Ok(all)
+    Ok((all, allocations))
 }
 
 fn parse_version(line: &ObjectLine, version: &Version) -> Result<SavedVersion, String> {

@@ -6,16 +6,26 @@ use overlay::object::{Kind, Spec};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::{Header, ObjectLine, PackageLine, Trailer, Version};
+use super::{Allocations, Header, ObjectLine, PackageLine, Trailer, Version};
 
 /// Produces the lines of one backup and accumulates their digest.
 #[derive(Debug, Clone, Default)]
 pub struct Writer {
     digest: Sha256,
     objects: u64,
+    allocations: Allocations,
 }
 
 impl Writer {
+    /// A writer that records these addresses with their endpoints.
+    #[must_use]
+    pub fn with_allocations(allocations: Allocations) -> Self {
+        Self {
+            allocations,
+            ..Self::default()
+        }
+    }
+
     /// The first line.
     pub fn head(&mut self, head: &Header) -> serde_json::Result<Vec<u8>> {
         self.line(head)
@@ -29,7 +39,10 @@ impl Writer {
     ) -> serde_json::Result<Option<Vec<u8>>> {
         let versions: Vec<&Intent> = versions.into_iter().collect();
         let Some(shown) = versions.first() else { return Ok(None) };
+        let endpoint = Kind::of_key(&shown.key).filter(|(kind, _)| *kind == Kind::Endpoint);
+        let addresses = endpoint.and_then(|(_, name)| self.allocations.get_mut(domain)?.remove(&name));
         let line = ObjectLine {
+            addresses: addresses.unwrap_or_default(),
             domain: domain.to_string(),
             kind: shown.key.kind.to_string(),
             name: shown.key.name.to_string(),

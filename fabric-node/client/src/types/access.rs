@@ -93,6 +93,17 @@ impl std::fmt::Debug for Token {
     }
 }
 
+/// A join token that can still be used.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TokenInfo {
+    /// Identifies the token. It is not secret.
+    pub id: String,
+    /// How many more nodes it admits.
+    pub uses_left: u32,
+    /// When it expires (RFC 3339).
+    pub expires: String,
+}
+
 /// What a user may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]

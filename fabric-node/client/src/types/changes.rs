@@ -171,6 +171,9 @@ pub struct RolledBack {
     pub dry_run: bool,
     /// The changed objects, sorted by kind and name.
     pub objects: Vec<RolledBackObject>,
+    /// The addresses and attachments that could not be brought back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A rollback's change to one object.

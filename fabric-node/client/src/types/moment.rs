@@ -29,6 +29,18 @@ pub enum Moment {
 )]
 pub struct NotAMoment(String);
 
+impl Moment {
+    /// The time since the Unix epoch by this host's clock. A version's time is only in the history.
+    #[must_use]
+    pub fn time(&self) -> Option<Duration> {
+        match self {
+            Self::Time(time) => Some(*time),
+            Self::Ago(age) => Some(crate::wallclock::since_epoch().saturating_sub(*age)),
+            Self::Version(_) => None,
+        }
+    }
+}
+
 impl FromStr for Moment {
     type Err = NotAMoment;
 

@@ -23,6 +23,10 @@ pub struct HistoryArgs {
     #[arg(short, long)]
     pub domain: Option<Label>,
 
+    /// Show only the changes after a time (2026-01-31T14:00:00Z), an age (15m), or a version
+    #[arg(long, value_name = "TIME|AGE|VERSION")]
+    pub since: Option<Moment>,
+
     /// Maximum number of entries
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,

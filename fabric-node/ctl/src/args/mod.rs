@@ -5,6 +5,8 @@ mod ca;
 mod changes;
 mod cluster;
 mod encryption;
+mod endpoint;
+mod function;
 mod node;
 mod objects;
 mod observe;
@@ -16,16 +18,14 @@ pub mod usage;
 mod user;
 mod values;
 
-use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 pub use fabric_client::Api;
 use fabric_client::exit;
+use fabric_client::types::kinds;
 use fabric_client::types::version::Precondition;
-use fabric_client::types::{FailMode, FunctionHook, kinds};
 use membership::id::Label;
 use overlay::object::Kind;
 
@@ -36,6 +36,8 @@ pub use self::changes::{
 };
 pub use self::cluster::ClusterCommand;
 pub use self::encryption::{EncryptionCommand, EncryptionWait};
+pub use self::endpoint::{AttachArgs, EndpointCommand, EndpointRef};
+pub use self::function::{FunctionArgs, FunctionCommand};
 pub use self::node::NodeCommand;
 pub use self::objects::{CompareArgs, DeleteManyArgs, ListArgs};
 pub use self::observe::{CaptureArgs, FlowsArgs, TraceArgs};
@@ -61,6 +63,10 @@ pub struct Cli {
     /// Output format for results and errors
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value_t = Output::Table)]
     pub output: Output,
+
+    /// Omit the header lines of tables
+    #[arg(long, global = true)]
+    pub no_headers: bool,
 
     /// The command to run
     #[command(subcommand)]
@@ -98,6 +104,19 @@ it has any), and no alarm says that it cannot forward or accept changes."
     /// Show the version of this program; `status --all` has those of the nodes
     #[command(after_help = "Examples:\n  fabricctl version")]
     Version,
+
+    /// Write the state of this node and its cluster to a file for a bug report
+    #[command(after_help = "Examples:\n  fabricctl report report.json
+
+The file has versions, alarms, states and counters. Names, addresses and messages are replaced by placeholders.
+It has no keys, objects or logs.")]
+    Report {
+        /// The JSON file to write
+        file: PathBuf,
+        /// Overwrite FILE if it exists
+        #[arg(long)]
+        force: bool,
+    },
 
     /// List the other nodes of the cluster
     #[command(
@@ -150,6 +169,10 @@ Manifests are YAML or JSON, up to 48 MiB and 200,000 documents per apply:
     )]
     Describe(NamedArgs),
 
+    /// Change an object in $VISUAL, $EDITOR or vi
+    #[command(after_help = "Examples:\n  fabricctl edit policy web -d red")]
+    Edit(NamedArgs),
+
     /// Delete objects that no other object depends on
     #[command(
         after_help = "Examples:\n  fabricctl delete endpoint web-1 -d red\n  fabricctl delete -f red.yaml\n  fabricctl delete domain red --cascade\n  fabricctl delete network lan -d red --if-version v5f0e2c9a7b114d32"
@@ -189,9 +212,9 @@ replaced while it was offline; the STATE and WHAT columns mark such gaps. Times 
   fabricctl rollback -d red --to 15m --dry-run
   fabricctl rollback -d red --to v5f0e2c9a7b114d32
 
-A rollback atomically restores earlier versions and deletes newer objects, up to 256 changes. It appears in the history
-under your name and can itself be rolled back. It is refused if it would delete an attached endpoint, needs a resource
-that another domain now uses, or needs a version missing from this node's history.")]
+A rollback restores earlier versions and deletes newer objects, in the same batches as an apply. Deleted endpoints get their
+addresses and running workloads back. A rollback can itself be rolled back. It is refused if it would delete an attached
+endpoint, needs a resource that another domain now uses, or needs a version missing from this node's history.")]
     Rollback(RollbackArgs),
 
     /// List and resolve concurrent writes, and list discarded writes of removed nodes
@@ -211,7 +234,7 @@ them, so that you can apply them again.")]
   fabricctl backup /var/backups/fabric-$(date +%F).jsonl
   fabricctl --api https://192.0.2.2 --identity alice.pem backup fabric.jsonl
 
-A backup is a snapshot of one node's objects with their authors and times, as JSON lines followed by a digest. The file
+A backup is a snapshot of one node's objects and allocated addresses, as JSON lines followed by a digest. The file
 appears only once it is complete and verified. It contains no keys, history or host state such as attachments.
 `fabric-node init --restore FILE` creates a new cluster from it.")]
     Backup(BackupArgs),
@@ -271,7 +294,7 @@ appears only once it is complete and verified. It contains no keys, history or h
     #[command(subcommand, arg_required_else_help = true)]
     Encryption(EncryptionCommand),
 
-    /// Create join tokens
+    /// Create, list and revoke join tokens
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenCommand),
 
@@ -385,156 +408,12 @@ pub struct DeleteArgs {
     pub only_if: Option<Precondition>,
 }
 
-/// The subcommands of `endpoint`.
-#[derive(Debug, Subcommand)]
-pub enum EndpointCommand {
-    /// Attach an endpoint to a network namespace or an interface of this host
-    #[command(after_help = "Examples:
-  fabricctl endpoint attach red/web-1 --netns web          # creates eth0 in /run/netns/web
-  fabricctl endpoint attach red/vm-1 --interface tap0      # uses an existing interface
-
-Waits up to 1 s for the domain's reachable hosts to confirm the attachment, and warns if any does not.")]
-    Attach(AttachArgs),
-
-    /// Detach an endpoint from this host, or remove its standby port
-    #[command(after_help = "Examples:\n  fabricctl endpoint detach red/web-1")]
-    Detach {
-        /// DOMAIN/NAME of the endpoint
-        #[arg(value_name = "DOMAIN/NAME")]
-        endpoint: EndpointRef,
-
-        /// Succeed without a change if the endpoint is attached elsewhere or does not exist
-        #[arg(long)]
-        local: bool,
-
-        /// Detach only if the endpoint is bound to this interface; implies --local
-        #[arg(long, value_name = "NAME")]
-        interface: Option<String>,
-    },
-}
-
-/// Arguments of `endpoint attach`.
-#[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("where").required(true).args(["netns", "interface", "host"]))]
-pub struct AttachArgs {
-    /// DOMAIN/NAME of the endpoint
-    #[arg(value_name = "DOMAIN/NAME")]
-    pub endpoint: EndpointRef,
-
-    /// Network namespace: a name under /run/netns, or a path such as /proc/1234/ns/net
-    #[arg(long, value_name = "NAME|PATH")]
-    pub netns: Option<String>,
-
-    /// Name of the interface to create in the namespace [default: eth0]
-    #[arg(long, value_name = "NAME", conflicts_with = "interface")]
-    pub ifname: Option<String>,
-
-    /// An interface of this host
-    #[arg(long, value_name = "NAME")]
-    pub interface: Option<String>,
-
-    /// Give this host itself an interface in the domain, named fabhost
-    #[arg(long, conflicts_with_all = ["ifname", "standby"])]
-    pub host: bool,
-
-    /// Prepare for a live migration: the endpoint moves here when the guest sends its first frame on the interface
-    #[arg(long, conflicts_with = "netns")]
-    pub standby: bool,
-}
-
 /// Arguments of `drops`.
 #[derive(Debug, Args)]
 pub struct DropsArgs {
     /// Keep running and show new drops every second
     #[arg(long)]
     pub watch: bool,
-}
-
-/// The subcommands of `function`.
-#[derive(Debug, Subcommand)]
-pub enum FunctionCommand {
-    /// The commands that need no daemon
-    #[command(flatten)]
-    Package(PackageCommand),
-    /// Send a signed package to all nodes, and create or replace its Function
-    #[command(after_help = "Examples:\n  fabricctl function push red/my-filter my-filter.fpk")]
-    Push {
-        /// DOMAIN/NAME of the Function
-        #[arg(value_name = "DOMAIN/NAME")]
-        function: EndpointRef,
-        /// The package
-        file: PathBuf,
-    },
-
-    /// Load or replace an ABI 1 function from an object file (deprecated)
-    #[command(after_help = "Examples:
-  fabricctl function load red/watch --hook packet watch.o
-  fabricctl function load red/gate --hook flow --fail closed ./gate.o
-
-Requires the unix socket. The function is loaded on this host only, runs after the domain's other functions at its hook,
-and persists across restarts. Replacing it loses no packet. For new functions, use `function push` and a Chain.")]
-    Load(FunctionArgs),
-
-    /// List the ABI 1 functions on this host in execution order (deprecated)
-    #[command(after_help = "Examples:\n  fabricctl function list\n  fabricctl function list -o json")]
-    #[command(alias = "ls")]
-    List,
-
-    /// Remove an ABI 1 function from this host (deprecated)
-    #[command(after_help = "Examples:\n  fabricctl function remove red/watch")]
-    Remove {
-        /// DOMAIN/NAME of the function
-        #[arg(value_name = "DOMAIN/NAME")]
-        function: EndpointRef,
-    },
-}
-
-/// Arguments of `function load`.
-#[derive(Debug, Args)]
-pub struct FunctionArgs {
-    /// DOMAIN/NAME of the function
-    #[arg(value_name = "DOMAIN/NAME")]
-    pub function: EndpointRef,
-
-    /// Object file, compiled for the bpf target
-    #[arg(value_name = "FILE")]
-    pub file: PathBuf,
-
-    /// When the function runs
-    #[arg(long, value_enum)]
-    pub hook: FunctionHook,
-
-    /// What happens to a packet if the function fails
-    #[arg(long, value_enum, default_value = "closed")]
-    pub fail: FailMode,
-}
-
-/// An endpoint of a domain: `DOMAIN/NAME`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndpointRef {
-    /// Its domain.
-    pub domain: Label,
-    /// Its name.
-    pub name: Label,
-}
-
-impl FromStr for EndpointRef {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (domain, name) = text.split_once('/').ok_or("write DOMAIN/NAME, as red/web-1")?;
-        let label = |part: &str| part.parse().map_err(|error: membership::id::IdError| error.to_string());
-        Ok(Self {
-            domain: label(domain)?,
-            name: label(name)?,
-        })
-    }
-}
-
-impl fmt::Display for EndpointRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.domain, self.name)
-    }
 }
 
 #[cfg(test)]

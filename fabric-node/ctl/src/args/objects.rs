@@ -1,5 +1,6 @@
 //! The arguments of `get`, `delete` and `diff`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -7,12 +8,13 @@ use fabric_client::types::kinds;
 use fabric_client::types::moment::Moment;
 use fabric_client::types::version::Precondition;
 use membership::id::Label;
+use overlay::name::Mac;
 use overlay::object::Kind;
 use overlay::object::policy::Selector;
 use serde_json::{Value, json};
 
 /// Arguments of `get`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct ListArgs {
     /// The kinds
     #[arg(value_name = "KIND", value_parser = kind_list, help = format!("all, or any of these with commas: {}", kinds::help()))]
@@ -31,6 +33,12 @@ pub struct ListArgs {
     /// Only endpoints with these labels, as 'app=web,tier!=db,rack,!test,zone in (a,b)'
     #[arg(short = 'l', long, value_parser = selector, conflicts_with = "name")]
     pub selector: Option<Selector>,
+    /// Only endpoints that are attached on this node
+    #[arg(long, alias = "node", value_name = "NODE", value_parser = super::values::node)]
+    pub host: Option<String>,
+    /// Only objects with this IP or MAC address, which may also be given in place of NAME
+    #[arg(long, value_parser = address)]
+    pub address: Option<String>,
     /// Keep printing the objects that change
     #[arg(short, long)]
     pub watch: bool,
@@ -46,8 +54,11 @@ pub struct DeleteManyArgs {
     #[arg(value_parser = kinds::parse, help = kinds::help(), required_unless_present = "files")]
     pub kind: Option<Kind>,
     /// The objects, as NAME or DOMAIN/NAME
-    #[arg(value_name = "NAME", required_unless_present = "files")]
+    #[arg(value_name = "NAME", required_unless_present_any = ["files", "selector"])]
     pub names: Vec<Label>,
+    /// Delete the domain's endpoints with these labels, as 'app=web,tier!=db'
+    #[arg(short = 'l', long, value_parser = selector, conflicts_with_all = ["names", "files", "only_if"])]
+    pub selector: Option<Selector>,
     /// The domain of the objects; not needed for a Domain
     #[arg(short, long)]
     pub domain: Option<Label>,
@@ -102,6 +113,13 @@ fn kind_list(text: &str) -> Result<Box<[Kind]>, String> {
     } else {
         text.split(',').map(kinds::parse).collect()
     }
+}
+
+/// Normalises an address to the form in which objects have it.
+pub(super) fn address(text: &str) -> Result<String, &'static str> {
+    let ip = text.parse::<IpAddr>().map(|ip| ip.to_canonical().to_string());
+    ip.or_else(|_| text.parse::<Mac>().map(|mac| mac.to_string()))
+        .map_err(|_| "not an IP or MAC address")
 }
 
 fn selector(text: &str) -> serde_json::Result<Selector> {

@@ -22,7 +22,7 @@ pub struct TraceArgs {
     pub source: String,
     /// An endpoint or load balancer as DOMAIN/NAME, a DNS name of the domain, or an address; :PORT may follow
     pub destination: String,
-    /// tcp/PORT, udp/PORT, sctp/PORT, icmp, a protocol number, or a TCP port above 255
+    /// tcp/PORT, udp/PORT, sctp/PORT, icmp, a service such as ssh, a protocol number, or a TCP port above 255
     #[arg(default_value = "icmp")]
     pub protocol: String,
     /// The domain, if neither end names it

@@ -1,4 +1,5 @@
-//! Accepts `DOMAIN/NAME` in place of `NAME --domain DOMAIN`, and `KIND/NAME` in place of `KIND NAME`.
+//! Accepts `DOMAIN/NAME` in place of `NAME --domain DOMAIN`, and `KIND/NAME` in place of `KIND NAME`. An address in
+//! place of a name lists the objects that have it.
 
 use std::ffi::OsString;
 
@@ -25,6 +26,13 @@ fn split(error: &Error, arguments: &mut Vec<OsString>) -> Option<()> {
     if value == "node" && argument.contains("KIND") {
         let verb = arguments.windows(2).position(|pair| pair == ["describe", "node"])?;
         arguments.swap(verb, verb + 1);
+        return Some(());
+    }
+    if argument.contains("NAME") && super::objects::address(&value).is_ok() {
+        *arguments
+            .iter_mut()
+            .find(|verb| *verb == "get" || *verb == "describe")? = "get".into();
+        *arguments.iter_mut().find(|name| **name == *value)? = format!("--address={value}").into();
         return Some(());
     }
     let (prefix, name) = value

@@ -21,6 +21,18 @@ pub enum TokenCommand {
         #[arg(long, default_value = "1h", value_parser = humantime::parse_duration)]
         ttl: Duration,
     },
+    /// List the usable tokens that this node has created, without their secrets
+    #[command(alias = "ls", after_help = "Examples:\n  fabricctl token list")]
+    List,
+    /// Revoke a token, on the node that created it
+    #[command(
+        alias = "delete",
+        after_help = "Examples:\n  fabricctl token revoke 5f0e2c9a7b114d32"
+    )]
+    Revoke {
+        /// Its ID in `token list`
+        id: String,
+    },
 }
 
 /// The subcommands of `user`.
@@ -42,6 +54,7 @@ locally and stored only in FILE. Revoke the certificate with `fabricctl user rev
 Run this on an anchor, over the unix socket. Earlier certificates stay valid until they expire.")]
     Renew {
         /// The user
+        #[arg(value_parser = Label::of_user)]
         name: Label,
 
         /// Lifetime, such as 8h or 30d; at most 90d, or 1y for a monitor
@@ -64,6 +77,7 @@ Run this on an anchor, over the unix socket. Earlier certificates stay valid unt
     #[command(after_help = "Examples:\n  fabricctl user revoke alice")]
     Revoke {
         /// The user
+        #[arg(value_parser = Label::of_user)]
         name: Label,
     },
 }
@@ -72,6 +86,7 @@ Run this on an anchor, over the unix socket. Earlier certificates stay valid unt
 #[derive(Debug, Args)]
 pub struct UserArgs {
     /// User name, recorded as the author of changes
+    #[arg(value_parser = Label::of_user)]
     pub name: Label,
 
     /// What the user may do [default: a known user's role and domains, or else admin]

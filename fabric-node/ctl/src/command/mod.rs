@@ -13,6 +13,7 @@ pub(crate) mod health;
 pub(crate) mod package;
 pub(crate) mod pages;
 mod pem_file;
+mod report;
 pub(crate) mod run;
 pub(crate) mod user;
 pub(crate) mod watch;

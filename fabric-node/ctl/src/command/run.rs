@@ -3,20 +3,22 @@
 mod apply;
 mod capture;
 mod delete;
+mod edit;
 mod get;
+mod history;
 mod observe;
 
 use std::io::Write;
 use std::path::Path;
 
 use fabric_client::types::chain::Push;
-use fabric_client::types::changes::{Conflicts, Diff, History, Resolve, Resolved, Rollback, RolledBack};
+use fabric_client::types::changes::Diff;
 use fabric_client::types::nodes::{NodeDrained, NodeRemoved};
 use fabric_client::types::quarantine::{Quarantined, Released};
 use fabric_client::types::recovery::Recover;
 use fabric_client::types::{
-    Applied, Attach, Attached, Caller, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Object, Peer, Release,
-    Replicated, Status, Token, TokenRequest, UserInfo, UserRevoked,
+    Applied, Attach, Attached, Caller, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Peer, Release,
+    Replicated, Status, Token, TokenInfo, TokenRequest, UserInfo, UserRevoked,
 };
 use fabric_client::{Client, path_segment};
 use membership::id::Label;
@@ -24,11 +26,11 @@ use overlay::object::Kind;
 use overlay::text::escape;
 
 use super::user::{self, Created};
-use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, watch};
+use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, report, watch};
 use crate::args::{
-    Api, AttachArgs, CaCommand, Cli, ClusterCommand, Command, CompareArgs, ConflictsArgs, ConflictsCommand, DiffArgs,
-    EndpointCommand, FunctionArgs, FunctionCommand, GetArgs, HistoryArgs, ListArgs, NamedArgs, NodeCommand, Output,
-    QuarantineCommand, ResolveArgs, RollbackArgs, TokenCommand, UserArgs, UserCommand,
+    Api, AttachArgs, CaCommand, Cli, ClusterCommand, Command, CompareArgs, DiffArgs, EndpointCommand, FunctionArgs,
+    FunctionCommand, GetArgs, ListArgs, NamedArgs, NodeCommand, Output, QuarantineCommand, TokenCommand, UserArgs,
+    UserCommand,
 };
 use crate::error::Problem;
 use crate::output::show::show;
@@ -46,6 +48,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
     let mut session = Session {
         client: Client::new(cli.api.clone(), cli.identity.as_deref())?,
         output: cli.output,
+        no_headers: cli.no_headers,
         out,
         err,
     };
@@ -78,14 +81,10 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         Command::Get(GetArgs { kind, name, domain }) => {
             session
                 .get(ListArgs {
-                    more_names: Vec::new(),
-                    all_domains: false,
                     kinds: [kind].into(),
                     name,
                     domain,
-                    selector: None,
-                    watch: false,
-                    export: false,
+                    ..ListArgs::default()
                 })
                 .await
         }
@@ -107,14 +106,14 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Compare(args) => session.compare(args).await,
         Command::Node(NodeCommand::List) => session.nodes().await,
-        Command::Rollback(RollbackArgs { domain, to, dry_run }) => {
-            let request = Rollback {
-                to: to.to_string(),
-                dry_run,
-            };
-            let path = format!("/v1/domains/{domain}/rollback");
-            let answer: RolledBack = session.client.post(&path, &request).await?;
-            session.show(&answer, changes::rolled_back)
+        Command::Rollback(args) => session.rollback(args).await,
+        Command::Edit(args) => session.edit(args).await,
+        Command::Report { file, force } => {
+            let warnings = report::write(&session.client, &file, force).await?;
+            session.show(&serde_json::json!({"file": file.to_string_lossy()}), |_| {
+                format!("wrote {}", file.display())
+            })?;
+            session.warn(&warnings)
         }
         Command::Backup(args) => {
             let made = backup::make(&session.client, &args).await?;
@@ -229,6 +228,20 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
                 .await?;
             session.show(&answer, |token| token.token.clone())
         }
+        Command::Token(TokenCommand::List) => {
+            let tokens: Vec<TokenInfo> = session.client.get("/v1/tokens").await?;
+            let row = |token: &TokenInfo| vec![token.id.clone(), token.uses_left.to_string(), token.expires.clone()];
+            session.show(&tokens, |tokens| {
+                tables::grid(&["ID", "USES LEFT", "EXPIRES"], tokens.iter().map(row))
+            })
+        }
+        Command::Token(TokenCommand::Revoke { id }) => {
+            let token: TokenInfo = session
+                .client
+                .delete(&format!("/v1/tokens/{}", path_segment(&id)))
+                .await?;
+            session.show(&token, |token| format!("token {} revoked", token.id))
+        }
         Command::User(UserCommand::List) => {
             let users: Vec<UserInfo> = session.client.get("/v1/users").await?;
             session.show(&users, |it| user::table(it))
@@ -281,6 +294,7 @@ pub async fn leave(socket: &Path) -> Result<NodeRemoved, Problem> {
 struct Session<'a, O, E> {
     client: Client,
     output: Output,
+    no_headers: bool,
     out: &'a mut O,
     err: &'a mut E,
 }
@@ -311,50 +325,6 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             }
             _ => Ok(()),
         }
-    }
-
-    async fn describe(&mut self, args: NamedArgs) -> Result<(), Problem> {
-        let answer: Object = self.client.get(&object_path(&args)?).await?;
-        self.show(&answer, tables::object)
-    }
-
-    async fn history(&mut self, args: HistoryArgs) -> Result<(), Problem> {
-        let domain = match (args.domain, args.kind, &args.name) {
-            (Some(domain), Some(Kind::Domain), Some(name)) if domain != *name => return Err(Problem::OtherDomain),
-            (Some(domain), _, _) => domain,
-            (None, Some(Kind::Domain), Some(name)) => name.clone(),
-            (None, _, _) => return Err(Problem::NoDomain),
-        };
-        let mut path = format!("/v1/domains/{domain}/history?limit={}", args.limit);
-        if let Some(kind) = args.kind {
-            path += &format!("&kind={kind}");
-        }
-        if let Some(name) = args.name {
-            path += &format!("&name={name}");
-        }
-        let answer: History = self.client.get(&path).await?;
-        self.show(&answer, changes::history)
-    }
-
-    async fn conflicts(&mut self, args: ConflictsArgs) -> Result<(), Problem> {
-        let Some(ConflictsCommand::Resolve(args)) = args.command else {
-            let of = args.domain.map(|domain| format!("?domain={domain}"));
-            let answer: Conflicts = self
-                .client
-                .get(&format!("/v1/conflicts{}", of.unwrap_or_default()))
-                .await?;
-            return self.show(&answer, changes::conflicts);
-        };
-        let ResolveArgs {
-            kind,
-            name,
-            domain,
-            take,
-            only_if,
-        } = args;
-        let path = format!("{}/resolve", object_path(&NamedArgs { kind, name, domain })?);
-        let answer: Resolved = self.client.post_if(&path, &Resolve { take }, only_if.as_ref()).await?;
-        self.show(&answer, changes::resolved)
     }
 
     async fn attach(&mut self, args: AttachArgs) -> Result<(), Problem> {
@@ -391,7 +361,10 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     }
 
     fn show<T: serde::Serialize>(&mut self, value: &T, table: impl FnOnce(&T) -> String) -> Result<(), Problem> {
-        show(self.out, self.output, value, table)
+        show(self.out, self.output, value, |value| match self.no_headers {
+            true => tables::without_headers(&table(value)),
+            false => table(value),
+        })
     }
 
     fn warn(&mut self, warnings: &[String]) -> Result<(), Problem> {

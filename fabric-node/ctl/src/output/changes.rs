@@ -152,6 +152,7 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
         to,
         dry_run,
         objects,
+        ..
     } = done;
     if objects.is_empty() {
         return format!("Domain {domain} is as it was at {to}; nothing to do.\n");

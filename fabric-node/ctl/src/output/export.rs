@@ -20,14 +20,18 @@ pub(crate) fn manifests(objects: &[Object]) -> Vec<Manifest<'_>> {
 }
 
 impl<'a> Manifest<'a> {
-    /// A field has its default if the manifest means the same without it.
-    fn without_defaults(object: &'a Object) -> Self {
-        let mut manifest = Self {
+    pub(crate) fn of(object: &'a Object) -> Self {
+        Self {
             kind: &object.kind,
             domain: (object.kind != "Domain").then_some(&object.domain),
             name: &object.name,
             spec: object.spec.clone(),
-        };
+        }
+    }
+
+    /// A field has its default if the manifest means the same without it.
+    fn without_defaults(object: &'a Object) -> Self {
+        let mut manifest = Self::of(object);
         let meaning = manifest.parsed();
         for field in object.spec.as_object().into_iter().flat_map(|spec| spec.keys()) {
             let mut shorter = manifest.clone();

@@ -14,6 +14,7 @@ mod observe;
 pub mod openapi;
 pub(crate) mod quarantine;
 mod refresh;
+mod tokens;
 pub(crate) mod upgrade;
 mod users;
 mod watch;
@@ -99,7 +100,8 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/cluster/upgrade/finish", post(upgrade::finish))
         .route("/v1/encryption", get(encryption::show))
         .route("/v1/encryption/rotate", post(encryption::rotate))
-        .route("/v1/tokens", post(token))
+        .route("/v1/tokens", get(tokens::list).post(token))
+        .route("/v1/tokens/{id}", axum::routing::delete(tokens::revoke))
         .route("/v1/users", get(users::list).post(user))
         .route("/v1/users/{name}", delete_of(users::revoke))
         .route("/v1/progress/{id}", get(progress))
@@ -359,7 +361,10 @@ pub(super) async fn user(
         return Err(ApiError::new(Code::Forbidden, message));
     }
     let request: UserRequest = body.json()?;
-    daemon.user(&author, &label(&request.name)?, request).await.map(Json)
+    daemon
+        .user(&author, &users::user_name(&request.name)?, request)
+        .await
+        .map(Json)
 }
 
 async fn openapi_document() -> Json<utoipa::openapi::OpenApi> {

@@ -64,6 +64,8 @@ use crate::api::types::kinds;
         encryption::show,
         encryption::rotate,
         routes::token,
+        routes::tokens::list,
+        routes::tokens::revoke,
         routes::user,
         users::list,
         users::revoke,

@@ -2,9 +2,11 @@
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
+use membership::id::Label;
 
-use super::{Daemon, JsonResult, PathParams, label};
+use super::{Daemon, JsonResult, PathParams};
 use crate::api::backend::Author;
+use crate::api::types::error::ApiError;
 use crate::api::types::{Caller, UserInfo, UserRevoked, UserRole};
 
 /// The user certificates that are valid.
@@ -20,7 +22,7 @@ pub(super) async fn revoke(
     ConnectInfo(author): ConnectInfo<Author>,
     PathParams(name): PathParams<String>,
 ) -> JsonResult<UserRevoked> {
-    daemon.revoke(&author, &label(&name)?).await.map(Json)
+    daemon.revoke(&author, &user_name(&name)?).await.map(Json)
 }
 
 /// The caller's name and role.
@@ -33,4 +35,8 @@ pub(super) async fn whoami(ConnectInfo(author): ConnectInfo<Author>) -> Json<Cal
     };
     let (role, domains) = UserRole::of(role.as_ref());
     Json(Caller { name, role, domains })
+}
+
+pub(super) fn user_name(text: &str) -> Result<Label, ApiError> {
+    Label::of_user(text).map_err(|error| ApiError::bad_request(error.to_string()))
 }

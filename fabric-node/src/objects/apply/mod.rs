@@ -1,5 +1,6 @@
 //! Parses, admits and writes manifests. All validation happens before the first write.
 
+mod bindings;
 mod floating;
 mod owner;
 mod plan;
@@ -69,6 +70,11 @@ pub(crate) async fn apply(
     let warnings = plans
         .iter()
         .flat_map(|it| it.warnings(store).into_iter().chain(it.prefix_warnings(&documents)))
+        // This names the endpoints of other domains.
+        .chain(match author {
+            Author::Restricted(..) => Vec::new(),
+            _ => bindings::shared_interfaces(store, &plans),
+        })
         .collect();
     drop(documents);
     if request.dry_run {
@@ -184,13 +190,21 @@ async fn plan(
     if is_simple && reaches_others {
         guards.push(store.writes.lock(Item::VnisAndExternalAddresses).await);
     }
-    let mut contested = BTreeSet::new();
+    let (mut contested, mut has_waited) = (BTreeSet::new(), false);
     loop {
         let plans = plan_on_snapshot(store, author, documents, request.prune, owner, &contested)?;
         let planned = if request.dry_run { &[] } else { &plans[..] };
         let held = floating::claim_addresses(store, planned, documents).await;
-        if held.is_subset(&contested) {
+        if held.is_empty() {
             return Ok((plans, guards));
+        }
+        // Only contested addresses are left.
+        if held.is_subset(&contested) {
+            if std::mem::replace(&mut has_waited, true) {
+                floating::check_abandoned(store, &plans)?;
+                return Ok((plans, guards));
+            }
+            tokio::time::sleep(floating::RIVAL_DELAY).await;
         }
         contested.extend(held);
     }

@@ -12,11 +12,12 @@ use futures::future::{BoxFuture, join_all};
 use super::authority;
 use crate::consensus::config_change::ConfigAction;
 use crate::id::{Label, NodeId};
-use crate::join::token::{CreateError, Redeemed, Secret, Token, TokenId, Tokens};
+use crate::join::token::{CreateError, Redeemed, Secret, Token, TokenId, TokenSummary, Tokens};
 use crate::join::{AnchorReferral, Applicant, Denied, Enrollment, RecoveryNotice, RenewalResponse};
 use crate::mesh::Mesh;
 use crate::pki::Authority;
 use crate::record::node::Cluster;
+use crate::service::Membership;
 use crate::service::TokenError;
 use crate::service::cluster::{capacity, maintenance, reconfigure};
 use crate::service::rpc::{self, Request};
@@ -66,6 +67,28 @@ pub(crate) async fn create(state: &State, uses: u32, ttl: Duration) -> Result<St
         Ok(Ok(())) => Ok(token.to_string()),
         Ok(Err(error)) => Err(TokenError::Invalid(error.to_string())),
         Err(error) => Err(TokenError::Store(error.to_string())),
+    }
+}
+
+impl Membership {
+    /// The usable join tokens that this node has created.
+    pub async fn tokens(&self) -> Result<Vec<TokenSummary>, TokenError> {
+        let tokens = self.0.state.disk.run(read).await;
+        Ok(tokens
+            .map_err(|error| TokenError::Store(error.to_string()))?
+            .usable(wallclock::since_epoch()))
+    }
+
+    /// Revokes one of [`Self::tokens`].
+    pub async fn revoke_token(&self, id: String) -> Result<(), TokenError> {
+        let revoked = update_tokens(&self.0.state, move |tokens| {
+            tokens.revoke(&id);
+            Ok(())
+        });
+        revoked
+            .await
+            .map(drop)
+            .map_err(|error| TokenError::Store(error.to_string()))
     }
 }
 

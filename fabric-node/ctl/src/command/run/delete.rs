@@ -9,10 +9,10 @@ use fabric_client::types::observe::{Flow, Flows};
 use fabric_client::types::version::{NotAVersion, Precondition};
 use overlay::admission::DeletionOrder;
 use overlay::manifest;
-use overlay::object::Object;
+use overlay::object::{Kind, Object};
 
 use super::{Session, check_replicas, dry_run, object_path, replicas_parameter};
-use crate::args::{DeleteArgs, DeleteManyArgs, NamedArgs};
+use crate::args::{DeleteArgs, DeleteManyArgs, ListArgs, NamedArgs};
 use crate::command::files;
 use crate::error::Problem;
 use crate::output::{observe, tables};
@@ -35,6 +35,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         self.delete_many(DeleteManyArgs {
             kind: Some(kind),
             names: vec![name],
+            selector: None,
             domain,
             files: Vec::new(),
             recursive: false,
@@ -46,7 +47,24 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         .await
     }
 
-    pub(super) async fn delete_many(&mut self, args: DeleteManyArgs) -> Result<(), Problem> {
+    pub(super) async fn delete_many(&mut self, mut args: DeleteManyArgs) -> Result<(), Problem> {
+        if args.selector.is_some() {
+            if args.kind != Some(Kind::Endpoint) {
+                return Err(Problem::Usage("only endpoints have labels".into()));
+            }
+            let selection = ListArgs {
+                kinds: [Kind::Endpoint].into(),
+                domain: Some(args.domain.clone().ok_or(Problem::NoDomain)?),
+                selector: args.selector.clone(),
+                ..ListArgs::default()
+            };
+            args.names = self
+                .fetch(&selection)
+                .await?
+                .iter()
+                .flat_map(|object| object.name.parse())
+                .collect();
+        }
         let (objects, mut all) = (objects(&args)?, Deleted::default());
         if !args.dry_run && objects.len() > 1 {
             let mut preview = Deleted::default();
@@ -100,7 +118,11 @@ impl<O: Write, E: Write> Session<'_, O, E> {
                 Ok::<Deleted, Problem>(self.client.delete_if(&path, version.as_ref()).await?)
             };
             let answer = match send(args.cascade).await {
-                Err(Problem::Api(error)) if error.code == Code::NotFound && args.kind.is_none() => continue,
+                Err(Problem::Api(error))
+                    if error.code == Code::NotFound && (args.kind.is_none() || args.selector.is_some()) =>
+                {
+                    continue;
+                }
                 // A real run would have deleted these dependants already.
                 Err(Problem::Api(mut error)) if dry_run && error.code == Code::Refused => {
                     error.details.retain(|it| !gone.contains(&it.message));

@@ -1,4 +1,4 @@
-//! `get` and `node list`.
+//! `get`, `describe` and `node list`.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -7,6 +7,7 @@ use fabric_client::types::error::ApiError;
 use fabric_client::types::nodes::NodeSummary;
 use fabric_client::types::watch::{WatchEvent, WatchQuery};
 use fabric_client::types::{Object, PeerState};
+use overlay::object::Kind;
 use overlay::object::endpoint::Labels;
 use overlay::object::policy::Selector;
 use serde::{Deserialize as _, Serialize};
@@ -30,6 +31,17 @@ struct Node {
 
 impl<O: Write, E: Write> Session<'_, O, E> {
     pub(super) async fn get(&mut self, args: ListArgs) -> Result<(), Problem> {
+        // Only an admin may list the nodes.
+        if let Some(host) = &args.host
+            && let (Ok(status), Ok(peers)) = tokio::join!(self.client.status(), self.client.peers())
+            && !peers
+                .iter()
+                .flat_map(|peer| [&peer.name, &peer.id])
+                .chain([&status.node.name, &status.node.id])
+                .any(|node| node == host)
+        {
+            return Err(unknown_node(host));
+        }
         // A watch also starts with this, so that a wrong name or domain is an error.
         let objects = self.fetch(&args).await?;
         if !args.watch {
@@ -89,7 +101,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         }
     }
 
-    async fn fetch(&self, args: &ListArgs) -> Result<Vec<Object>, Problem> {
+    pub(super) async fn fetch(&self, args: &ListArgs) -> Result<Vec<Object>, Problem> {
         let mut objects = Vec::new();
         for &kind in &args.kinds {
             for name in args.name.iter().chain(&args.more_names) {
@@ -129,19 +141,32 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         }
     }
 
+    pub(super) async fn describe(&mut self, args: NamedArgs) -> Result<(), Problem> {
+        let object: Object = self.client.get(&object_path(&args)?).await?;
+        if args.kind != Kind::Endpoint || matches!(self.output, Output::Json | Output::Yaml) {
+            return self.show(&object, tables::object);
+        }
+        let mut policies: Vec<Object> = self
+            .client
+            .get(&list_path(Kind::SecurityPolicy, args.domain.as_ref()))
+            .await?;
+        let labels = Labels::deserialize(&object.spec["labels"]).unwrap_or_default();
+        policies.retain(|policy| {
+            Selector::deserialize(&policy.spec["appliesTo"]).is_ok_and(|selector| selector.selects(&labels))
+        });
+        self.show(&object, |object| {
+            tables::object(object) + &tables::section("Policies", &tables::objects(&policies, false))
+        })
+    }
+
     /// Shows the status of one node, or of all.
     pub(super) async fn fleet(&mut self, only: Option<String>) -> Result<(), Problem> {
         let nodes: Vec<NodeSummary> = self.client.get("/v1/nodes").await?;
         let Some(name) = only else {
             return self.show(&nodes, |nodes| fleet::table(nodes));
         };
-        let unknown = || {
-            Problem::Api(ApiError::not_found(format!(
-                "there is no node {name:?}; see `fabricctl node list`"
-            )))
-        };
         let node = nodes.iter().find(|node| node.name == name || node.id == name);
-        self.show(node.ok_or_else(unknown)?, fleet::details)
+        self.show(node.ok_or_else(|| unknown_node(&name))?, fleet::details)
     }
 
     pub(super) async fn nodes(&mut self) -> Result<(), Problem> {
@@ -173,11 +198,33 @@ impl<O: Write, E: Write> Session<'_, O, E> {
     }
 }
 
+fn unknown_node(name: &str) -> Problem {
+    ApiError::not_found(format!("there is no node {name:?}; see `fabricctl node list`")).into()
+}
+
+fn has_address(object: &Object, address: &String) -> bool {
+    let fields = ["address", "addresses", "mac", "snatAddresses", "virtualAddresses"].map(|field| &object.spec[field]);
+    let mut values = fields
+        .into_iter()
+        .flat_map(|value| value.as_array().into_iter().flatten().chain([value]));
+    object.status.addresses.contains(address) || values.any(|value| value == address)
+}
+
 fn is_selected(args: &ListArgs, object: &Object) -> bool {
     let mut names = args.name.iter().chain(&args.more_names);
     let labels = || Labels::deserialize(&object.spec["labels"]).unwrap_or_default();
     let selects = |selector: &Selector| object.kind == "Endpoint" && selector.selects(&labels());
-    (args.name.is_none() || names.any(|it| it.as_str() == object.name)) && args.selector.as_ref().is_none_or(selects)
+    let is_on = |host: &String| {
+        object
+            .status
+            .attachment
+            .as_ref()
+            .is_some_and(|at| at.name == *host || at.node == *host)
+    };
+    args.host.as_ref().is_none_or(is_on)
+        && args.address.as_ref().is_none_or(|address| has_address(object, address))
+        && (args.name.is_none() || names.any(|it| it.as_str() == object.name))
+        && args.selector.as_ref().is_none_or(selects)
 }
 
 fn name(object: &Object) -> String {

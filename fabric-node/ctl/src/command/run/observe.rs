@@ -21,6 +21,25 @@ use crate::output::{observe, show};
 /// Much shorter than the 10 s for which a closed connection stays listed.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The protocol and port of a well-known service. Other text is returned unchanged.
+fn service(name: &str) -> &str {
+    match &*name.to_ascii_lowercase() {
+        "ping" => "icmp",
+        "ssh" => "tcp/22",
+        "smtp" => "tcp/25",
+        "dns" | "domain" => "udp/53",
+        "http" => "tcp/80",
+        "ntp" => "udp/123",
+        "ldap" => "tcp/389",
+        "https" => "tcp/443",
+        "mysql" => "tcp/3306",
+        "rdp" => "tcp/3389",
+        "postgres" | "postgresql" => "tcp/5432",
+        "redis" => "tcp/6379",
+        _ => name,
+    }
+}
+
 /// Splits `NAME:PORT`, `IPV4:PORT` or `[IPV6]:PORT`.
 fn split_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text
@@ -49,7 +68,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         let query = TraceQuery {
             source: unqualified(&args.source, &mut args.domain)?,
             destination: unqualified(&args.destination, &mut args.domain)?,
-            protocol: args.protocol,
+            protocol: service(&args.protocol).to_owned(),
             ipv6: args.ipv6,
             live: args.live,
             timeout_s: Some(args.timeout),

@@ -38,6 +38,15 @@ pub fn grid(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Str
     table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
+/// Removes the header lines of [`grid`], which alone have only capitals, and its text for an empty table.
+pub(crate) fn without_headers(text: &str) -> String {
+    let is_header =
+        |line: &str| line.starts_with(char::is_uppercase) && !line.contains(|c: char| c.is_lowercase() || c == ':');
+    text.split_inclusive('\n')
+        .filter(|line| !is_header(line.trim()) && *line != "none")
+        .collect()
+}
+
 /// Replaces unprintable characters, so that text from objects cannot inject terminal escape sequences.
 pub(crate) fn printable(text: &str) -> String {
     text.chars()
