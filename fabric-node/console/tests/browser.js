@@ -28,7 +28,7 @@ export function pageTest(name, body, flags) {
         page.on("request", (request) => request.url().startsWith(url) || faults.push(request.url()));
         page.on("console", (message) => /Content Security Policy|Refused to|Error: </.test(message.text()) && faults.push(message.text()));
         try {
-            await body(page, server);
+            await body(page, test, server);
             assert.deepEqual(faults, []);
         } catch (error) {
             console.error(faults, (await page.innerText("body")).slice(0, 2000));

@@ -13,7 +13,15 @@ export const lab = (...args) => run("deploy/lab.sh", ["--id", process.env.FABRIC
 
 export const apply = (objects) => run("fabricctl", ["apply", "-f", "-"], objects.map((it) => JSON.stringify(it)).join("\n---\n"));
 
-export const curl = (workload, url) => lab("workload", workload, "--", "curl", "-q", "-fs", "--noproxy", "*", "--max-time", "30", url);
+/** Runs a command in a workload until the test ends. Tests need this for connections, which expire from conntrack when idle or closed. */
+export function keepRunning(test, workload, ...command) {
+    const child = spawn("ip", ["netns", "exec", `${process.env.FABRIC_LAB}-${workload}`, ...command], { stdio: ["ignore", "ignore", "inherit"] });
+    test.after(() => child.kill());
+}
+
+/** Keeps one HTTP connection open until the test ends. It sends a request each second, because the server closes idle connections. */
+export const holdConnection = (test, workload, url) =>
+    keepRunning(test, workload, "curl", "-q", "-fsS", "--noproxy", "*", "--rate", "1/s", `${url}/[1-1000]`);
 
 /** Starts `fabricctl console` until the test ends. */
 export async function startConsole(test, flags = []) {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { box, browserSuite, follow, pageTest, see, submit } from "./browser.js";
-import { apply, lab } from "./lab.js";
+import { apply, keepRunning, lab } from "./lab.js";
 
 const ENDPOINTS = process.env.FABRIC_LONG ? 10_000 : 1000;
 
@@ -33,8 +33,8 @@ browserSuite("stress", () => {
         await see(page, ".box.marked", last);
     });
 
-    pageTest("many flows are capped", async (page) => {
-        lab("workload", "shop-web-1", "--", "bash", "-c", "for port in {1000..1300}; do echo >/dev/udp/10.1.0.12/$port; done");
+    pageTest("many flows are capped", async (page, test) => {
+        keepRunning(test, "shop-web-1", "bash", "-c", "while sleep 1; do for port in {1000..1300}; do echo >/dev/udp/10.1.0.12/$port; done; done");
         await page.goto("#/flows?domain=shop");
         await see(page, ".notice", "Showing only 200");
     });
@@ -63,7 +63,7 @@ browserSuite("stress", () => {
         await see(page, ".matrix tr", /^fab3.*no answer/);
     });
 
-    pageTest("a stopped server is reported", async (page, server) => {
+    pageTest("a stopped server is reported", async (page, _test, server) => {
         await page.goto("#/flows?domain=shop&host=fab2&port=9");
         await see(page, ".placeholder", "No connections");
         server.kill();

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { before } from "node:test";
 import { box, browserSuite, flow, follow, pageTest, rewrite, see, simulateFlows } from "./browser.js";
-import { STATE, apply, curl, lab, run } from "./lab.js";
+import { STATE, apply, holdConnection, lab, run } from "./lab.js";
 
 const IDENTITY = `${STATE}/editor.pem`;
 const [WEB1, WEB2, DB, BACKUP] = ["10.1.0.11 web-1", "10.1.0.12 web-2", "10.1.1.11 db", "10.1.1.12 backup"];
@@ -21,8 +21,10 @@ async function labels(page) {
 browserSuite("traffic", () => {
     before(() => run("fabricctl", ["user", "create", "ed", "--role", "editor", "--domain", "shop", "--out", IDENTITY]));
 
-    pageTest("real connections and drops are mapped", async (page) => {
-        curl("shop-db", "http://203.0.113.1");
+    pageTest("real connections and drops are mapped", async (page, test) => {
+        holdConnection(test, "shop-db", "http://203.0.113.1");
+        await page.goto("#/flows?domain=shop&from=db&port=80");
+        await see(page, "tbody tr", "established");
         assert.throws(() => lab("workload", "shop-web-1", "--", "ping", "-c", "3", "-i", "0.1", "-W", "0.1", "10.1.1.11"));
         await page.goto("#/drops?domain=shop&from=web-1&to=db");
         await see(page, "tbody tr", "policy");

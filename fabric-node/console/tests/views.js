@@ -1,9 +1,8 @@
 // Every view, as an admin of a healthy cluster.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { box, browserSuite, follow, pageTest, rewrite, see, submit } from "./browser.js";
-import { apply, curl, lab } from "./lab.js";
+import { apply, holdConnection, keepRunning, lab } from "./lab.js";
 
 /** The names of the boxes on the traced path, in the order of their steps. */
 async function tracedBoxes(page) {
@@ -97,19 +96,18 @@ browserSuite("views", () => {
         assert.deepEqual(await tracedBoxes(page), ["db", "back", "core", "out", "203.0.113.1"]);
     });
 
-    pageTest("live trace", async (page) => {
-        const ping = spawn("ip", ["netns", "exec", `${process.env.FABRIC_LAB}-shop-web-1`, "ping", "-q", "-i", "0.1", "10.1.0.12"]);
-        await page.goto("#/trace?domain=shop&source=web-1&destination=web-2&protocol=icmp&live=true")
-            .then(() => see(page, ".steps li", /\d+ packets?/))
-            .finally(() => ping.kill());
+    pageTest("live trace", async (page, test) => {
+        keepRunning(test, "shop-web-1", "ping", "-i", "0.1", "10.1.0.12");
+        await page.goto("#/trace?domain=shop&source=web-1&destination=web-2&protocol=icmp&live=true");
+        await see(page, ".steps li", /\d+ packets?/);
         assert.deepEqual(await tracedBoxes(page), ["web-1", "front", "web-2"]);
     });
 
-    pageTest("flows appear and are filtered", async (page) => {
+    pageTest("flows appear and are filtered", async (page, test) => {
         await page.goto("#/flows?domain=shop&port=9");
         await see(page, ".placeholder", "No connections");
         await submit(page, { Port: "80", From: "db" });
-        curl("shop-db", "http://203.0.113.1");
+        holdConnection(test, "shop-db", "http://203.0.113.1");
         await see(page, "tbody tr", /db 10\.1\.1\.11.*as +203\.0\.113\.11.*203\.0\.113\.1:80/);
     });
 
