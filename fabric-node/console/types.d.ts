@@ -9,6 +9,11 @@ declare namespace Api {
         unreachable: string[];
     }
 
+    interface Caller {
+        name: string;
+        role: string;
+    }
+
     interface Status {
         node: { name: string; version: string; addresses: string[]; certificate_left_s: number };
         cluster: { name: string; anchor_names: string[] };

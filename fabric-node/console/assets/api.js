@@ -23,6 +23,12 @@ export async function get(path, signal, params = {}) {
     throw response.status === 403 ? new Forbidden(message) : new Error(message);
 }
 
+/** Turns a refusal by the caller's role into null. @param {Error} error */
+export function nullIfForbidden(error) {
+    if (error instanceof Forbidden) return null;
+    throw error;
+}
+
 /**
  * Repeats a task while the tab is visible. Slow tasks repeat less often, which bounds the load on a large cluster.
  * @param {AbortSignal} signal @param {() => unknown} task

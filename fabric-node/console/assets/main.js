@@ -1,6 +1,6 @@
 // The page's header, and the choice of a view by the URL. Start here.
 
-import { get, latestOnly } from "./api.js";
+import { get, latestOnly, nullIfForbidden } from "./api.js";
 import { fill, html } from "./dom.js";
 import { dropsView, flowsView } from "./flows.js";
 import { historyView } from "./history.js";
@@ -36,18 +36,25 @@ function show() {
     document.title = `${view.title} · Fabric`;
     fill(main);
     load(main, signal, async () => {
-        /** @type {[Api.Resource[], {name: string}]} */
-        const [domains, node] = await Promise.all([get(["domains"], signal), get(["node"], signal)]);
-        const domain = currentRoute().params.domain || domains[0]?.name;
+        /** @type {[Api.Resource[] | null, {name: string}, Api.Caller | null]} */
+        const [domains, node, caller] = await Promise.all([
+            get(["domains"], signal).catch(nullIfForbidden),
+            get(["node"], signal),
+            // Releases before 0.4 lack this route.
+            get(["whoami"], signal).catch(() => null),
+        ]);
+        signal.throwIfAborted();
+        const names = domains?.map(({ name }) => name) ?? [];
+        const domain = currentRoute().params.domain || names[0];
         remember({ domain });
-        showHeader(view.name, domains.map(({ name }) => name), node.name);
+        showHeader(view.name, names, node.name, caller);
         if (!domain && view.render !== nodesView) return [placeholder("There are no domains that you can read.")];
         return view.render(domain, signal);
     });
 }
 
-/** @param {string} view @param {string[]} domains @param {string} node */
-function showHeader(view, domains, node) {
+/** @param {string} view @param {string[]} domains @param {string} node @param {Api.Caller | null} caller */
+function showHeader(view, domains, node, caller) {
     const chooser = html("select", { "data-key": "domain" }, ...domains.map((name) => html("option", {}, name)));
     chooser.value = currentRoute().params.domain;
     chooser.addEventListener("change", () => location.assign(href(view, { domain: chooser.value })));
@@ -56,7 +63,9 @@ function showHeader(view, domains, node) {
         html("label", {}, "Domain", chooser),
         html("nav", {}, ...VIEWS.map(({ name, title }) =>
             html("a", { href: href(name), "data-key": name, "aria-current": name === view && "page" }, title))),
-        small(`Read-only, through ${node}`),
+        html("div", {},
+            caller && small("Signed in as ", html("strong", {}, caller.name), ` (${caller.role})`),
+            small(`Read-only, through ${node}`)),
         html("button", { onclick: show, "data-key": "refresh" }, "Refresh"));
 }
 

@@ -23,9 +23,18 @@ browserSuite("access", () => {
         assert.equal(await status(object, "GET"), 200);
     });
 
+    pageTest("the header names the caller, if the node can tell", async (page) => {
+        await page.goto("");
+        await see(page, "header", "Signed in as root (admin)");
+        await page.route("v1/whoami", (route) => route.fulfill({ status: 404 }));
+        await page.reload();
+        await see(page, "header", /NodesRead-only, through fab1/);
+    });
+
     pageTest("a viewer sees only its domain", async (page) => {
         for (const [route, selector, text] of [
             ["", ".box", "web-1"],
+            ["", "header", "Signed in as vera (viewer)"],
             ["#/trace?source=web-1&destination=db&protocol=tcp/5432", "h2 .badge", "Allowed"],
             ["#/flows?port=9", ".placeholder", "No connections"],
             ["#/traffic", ".box", "db"],
