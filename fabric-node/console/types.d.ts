@@ -15,24 +15,33 @@ declare namespace Api {
     }
 
     interface Status {
-        node: { name: string; version: string; addresses: string[]; certificate_left_s: number };
-        cluster: { name: string; anchor_names: string[] };
-        peers: { live: number; suspect: number; dead: number };
+        node: { name: string };
+        cluster: { name: string };
         domains: { endpoints: number; attached: number }[];
         alarms: { name: string; message: string }[];
-        encryption?: { encrypted_peers: number };
+        encryption?: object;
+    }
+
+    interface NodeSummary {
+        name: string;
+        state: string;
+        anchor: boolean;
+        version: string;
+        addresses: string[];
+        last_contact_s: number | null;
+        certificate_left_s: number | null;
+        endpoints: number | null;
+        alarms: Status["alarms"] | null;
     }
 
     interface Peer {
         name: string;
         state: string;
-        addresses: string[];
         path: "up" | "down" | "unknown";
         rtt_us: number | null;
         loss_percent: number | null;
         path_mtu: number | null;
         encryption: "encrypted" | "down" | "no-key" | null;
-        certificate_left_s: number | null;
     }
 
     interface PathMatrix extends Coverage {

@@ -4,7 +4,7 @@ import { queryString } from "./route.js";
 
 const POLL_INTERVAL_MS = 2000;
 
-export class Forbidden extends Error {}
+class Forbidden extends Error {}
 
 /**
  * @param {string[]} path The segments after `v1`.

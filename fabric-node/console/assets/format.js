@@ -9,6 +9,12 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 /** @param {string} stamp */
 export const time = (stamp) => new Date(stamp).toLocaleString([], { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 
+/** @param {number} seconds */
+export function duration(seconds) {
+    const [unit, size] = Object.entries({ day: 86400, hour: 3600, minute: 60 }).find(([, it]) => seconds >= 2 * it) ?? ["second", 1];
+    return count(Math.floor(seconds / size), unit);
+}
+
 /** The name of an object in traces, as `Router/core`. @param {{kind: string, name: string}} object */
 export const objectId = ({ kind, name }) => `${kind}/${name}`;
 

@@ -37,6 +37,9 @@ function countFaults(nodes) {
     return faults;
 }
 
+/** A WireGuard session outlasts its host by minutes, so the host must also answer probes or heartbeats. @param {Api.Peer} peer */
+export const isEncrypted = ({ encryption, path, state }) => encryption === "encrypted" && (path === "unknown" ? state === "live" : path === "up");
+
 /** @param {Api.Peer} peer */
 function lacksEncryption({ encryption }) {
     return encryption === "down" || encryption === "no-key";
@@ -48,7 +51,7 @@ function cell(peer) {
     const [tone, ...content] = pathState(peer);
     return html("td", { class: lacksEncryption(peer) ? "bad" : tone },
         ...content,
-        peer.encryption && small(ENCRYPTION_LABELS[peer.encryption]));
+        peer.encryption && (isEncrypted(peer) || lacksEncryption(peer)) && small(ENCRYPTION_LABELS[peer.encryption]));
 }
 
 /** A cell's class and content. @param {Api.Peer} peer @returns {[string, ...import("./dom.js").Child[]]} */

@@ -1,4 +1,4 @@
-// The server's guards, and the console of a viewer.
+// The server's guards, and the console of a viewer and of a monitor.
 
 import assert from "node:assert/strict";
 import { before, it } from "node:test";
@@ -6,9 +6,11 @@ import { browserSuite, pageTest, see } from "./browser.js";
 import { STATE, run, startConsole } from "./lab.js";
 
 const IDENTITY = `${STATE}/viewer.pem`;
+const MONITOR = `${STATE}/monitor.pem`;
 
 browserSuite("access", () => {
     before(() => run("fabricctl", ["user", "create", "vera", "--role", "viewer", "--domain", "shop", "--out", IDENTITY]));
+    before(() => run("fabricctl", ["user", "create", "mona", "--role", "monitor", "--out", MONITOR]));
 
     it("only GET with the secret is served", async (test) => {
         const { url } = await startConsole(test);
@@ -48,4 +50,11 @@ browserSuite("access", () => {
         }
         assert.deepEqual(await page.locator("header option").allTextContents(), ["shop"]);
     }, ["--api", "https://192.0.2.1", "--identity", IDENTITY]);
+
+    pageTest("a monitor sees the nodes", async (page) => {
+        await page.goto("#/nodes");
+        await see(page, "header", "Signed in as mona (monitor)");
+        await see(page, ".list tr", "fab2");
+        await see(page, ".placeholder", "Paths need the admin role");
+    }, ["--api", "https://192.0.2.1", "--identity", MONITOR]);
 });

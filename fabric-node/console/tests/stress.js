@@ -63,6 +63,14 @@ browserSuite("stress", () => {
         await see(page, ".matrix tr", /^fab3.*no answer/);
     });
 
+    pageTest("a powered-off host is listed without waiting for the paths", async (page) => {
+        lab("off", "fab3");
+        await page.route("v1/paths", () => {});
+        await page.goto("#/nodes");
+        await see(page, ".list tr", /^fab3.*(suspect|dead).* agounknown\d+ days leftunknown$/);
+        await see(page, ".tile", /Encrypted.*1 of 2/);
+    });
+
     pageTest("a stopped server is reported", async (page, _test, server) => {
         await page.goto("#/flows?domain=shop&host=fab2&port=9");
         await see(page, ".placeholder", "No connections");

@@ -17,7 +17,38 @@ browserSuite("views", () => {
         await page.goto("#/nodes");
         await see(page, ".tile", "3 of 3");
         await page.locator(".matrix td", { hasText: " ms" }).nth(5).waitFor();
-        await see(page, ".list tr", /fab2.*live.*192\.0\.2\.2/);
+        await see(page, ".list tr", /fab2.*192\.0\.2\.2.*live\d+\.\d+\.\d+.*now\d+ days left/);
+    });
+
+    pageTest("nodes with problems come first", async (page) => {
+        const healthy = { state: "live", anchor: false, version: "1.2.3", addresses: [], last_contact_s: 0, certificate_left_s: 7200, endpoints: 0, alarms: [] };
+        await page.route("v1/nodes", (route) => route.fulfill({ json: [
+            { ...healthy, name: "a", anchor: true },
+            { ...healthy, name: "b", endpoints: 1200, alarms: [{ name: "peer-refused", message: "<b>c</b>" }] },
+            { ...healthy, name: "c", state: "dead", last_contact_s: 300, certificate_left_s: 0, endpoints: null, alarms: null },
+            { ...healthy, name: "d", state: "dead", last_contact_s: null, certificate_left_s: null, endpoints: null, alarms: null },
+        ] }));
+        await page.goto("#/nodes");
+        await see(page, ".list", "1.2.3");
+        assert.deepEqual(await page.locator(".list td").allTextContents(), [
+            "c ", "dead", "1.2.3", "5 minutes ago", "unknown", "expired", "unknown",
+            "d ", "dead", "1.2.3", "unknown", "unknown", "unknown", "unknown",
+            "b ", "live", "1.2.3", "now", "1,200", "2 hours left", "peer-refused<b>c</b>",
+            "a anchor", "live", "1.2.3", "now", "0", "2 hours left", "none",
+        ]);
+    });
+
+    pageTest("a session with a silent host does not count as encrypted", async (page) => {
+        const peers = [["live", "unknown"], ["dead", "up"], ["dead", "unknown"], ["live", "down"]]
+            .map(([state, path]) => ({ name: `${state}-${path}`, state, path, rtt_us: null, path_mtu: 1500, encryption: "encrypted" }));
+        const matrix = { nodes: [{ name: "fab1", peers }], partial: true, unreachable: peers.map(({ name }) => name) };
+        await page.route("v1/peers", (route) => route.fulfill({ json: peers }));
+        await page.route("v1/paths", (route) => route.fulfill({ json: matrix }));
+        await page.goto("#/nodes?node=fab1");
+        await see(page, ".matrix", "down");
+        const cells = await page.locator(".matrix td[class]").allTextContents();
+        assert.deepEqual(cells, ["not probed", "upMTU 1500encrypted", "down", "not probedencrypted"]);
+        await see(page, ".tile", /Encrypted.*2 of 4/);
     });
 
     pageTest("topology, search and details", async (page) => {

@@ -18,8 +18,8 @@ use tokio::net::TcpListener;
 use crate::error::Problem;
 
 static ASSETS: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../console/assets");
-const RESOURCES: [&str; 9] = [
-    "whoami", "status", "node", "peers", "paths", "kinds", "drops", "domains", "objects",
+const RESOURCES: [&str; 10] = [
+    "whoami", "status", "node", "nodes", "peers", "paths", "kinds", "drops", "domains", "objects",
 ];
 const HEADERS: [(&str, &str); 4] = [
     (
