@@ -2,10 +2,12 @@
 
 import { get, latestOnly, poll } from "./api.js";
 import { html } from "./dom.js";
-import { bytes, count, objectId, service, socketAddress } from "./format.js";
+import { bytes, count, number, objectId, service, socketAddress } from "./format.js";
 import { href } from "./route.js";
 import { badge, field, form, load, notice, partialNotice, placeholder, small, table } from "./widgets.js";
 
+/** The largest `limit` that the API accepts. */
+export const LIMIT_MAX = 4000;
 const ROWS_MAX = 200;
 const HEADINGS = ["Last seen", "Source", "Destination", "Protocol", "State", "Rules", "Sent", "Received", "Hosts", "Path"];
 
@@ -21,24 +23,30 @@ function liveTable(domain, viewSignal, dropped) {
     const results = html("div", { class: "scroll" });
     const pause = html("input", { type: "checkbox" });
     const nextSignal = latestOnly(viewSignal);
-    const filters = form("Filter", filterFields(), (values) => {
+    const filters = form("Filter", filterFields(dropped), ({ reason, ...values }) => {
         const signal = nextSignal();
-        const query = { ...values, dropped: String(dropped), limit: String(ROWS_MAX) };
+        // The API has no filter by reason.
+        const query = { ...values, dropped: String(dropped), limit: String(reason ? LIMIT_MAX : ROWS_MAX) };
         pause.checked = false;
         poll(signal, () => pause.checked || load(results, signal, async () => {
             /** @type {Api.Flows} */
             const answer = await get(["domains", domain, "flows"], signal, query);
+            const matches = answer.flows.filter((flow) => !reason || flow.reason?.includes(reason.toLowerCase()));
+            const rows = matches.slice(0, ROWS_MAX).map(row);
+            const isCapped = reason ? matches.length > ROWS_MAX : answer.more;
             return [
                 partialNotice(answer),
-                answer.more && notice("plain", `Showing only ${answer.flows.length} entries. Filter to see the others.`),
-                answer.flows.length ? table(headings, answer.flows.map(row)) : placeholder(dropped ? "No recent drops." : "No connections."),
+                isCapped && notice("plain", `Showing only ${rows.length} entries. Filter to see the others.`),
+                reason && answer.more && notice("plain", `Searched only the latest ${number(answer.flows.length)} drops. Add a filter to search older ones.`),
+                rows.length ? table(headings, rows) : placeholder(dropped ? "No recent drops." : "No connections."),
             ];
         }));
     });
     return [html("div", { class: "toolbar" }, filters, html("label", {}, "Pause", pause)), results];
 }
 
-function filterFields() {
+/** @param {boolean} dropped */
+function filterFields(dropped) {
     const end = { placeholder: "name, address or prefix" };
     return [
         field("Either end", "endpoint", end),
@@ -47,6 +55,7 @@ function filterFields() {
         field("Protocol", "protocol", { size: 6 }),
         field("Port", "port", { size: 6, inputmode: "numeric" }),
         field("Host", "host", { size: 10 }),
+        dropped && field("Reason", "reason", { size: 14, placeholder: "part of a name" }),
     ];
 }
 

@@ -52,9 +52,9 @@ export const rewrite = (page, url, edit) => page.route(url, async (route) => rou
 
 /** Answers the requests for connections and drops. */
 export const simulateFlows = (page, flows, coverage) => page.route(/\/v1\/.*\/flows/, (route) => {
-    const dropped = route.request().url().includes("dropped=true");
-    const listed = flows.filter(({ state }) => (state === "dropped") === dropped);
-    return route.fulfill({ json: { flows: listed, more: false, partial: false, unreachable: [], ...coverage } });
+    const { dropped, limit } = Object.fromEntries(new URL(route.request().url()).searchParams);
+    const listed = flows.filter(({ state }) => (state === "dropped") === (dropped === "true"));
+    return route.fulfill({ json: { flows: listed.slice(0, limit), more: listed.length > limit, partial: false, unreachable: [], ...coverage } });
 });
 
 /** A flow between ends written as `ADDRESS` or `ADDRESS NAME`. */

@@ -1,7 +1,7 @@
 // Every view, as an admin of a healthy cluster.
 
 import assert from "node:assert/strict";
-import { box, browserSuite, follow, pageTest, rewrite, see, submit } from "./browser.js";
+import { box, browserSuite, flow, follow, pageTest, rewrite, see, simulateFlows, submit } from "./browser.js";
 import { apply, holdConnection, keepRunning, lab } from "./lab.js";
 
 /** The names of the boxes on the traced path, in the order of their steps. */
@@ -143,7 +143,7 @@ browserSuite("views", () => {
     });
 
     pageTest("a drop leads to its trace and to the change", async (page) => {
-        await page.goto("#/drops?domain=shop&from=web-1&to=db");
+        await page.goto("#/drops?domain=shop&from=web-1&to=db&reason=policy");
         await see(page, ".placeholder", "No recent drops");
         assert.throws(() => lab("workload", "shop-web-1", "--", "ping", "-c", "3", "-i", "0.1", "-W", "0.1", "10.1.1.11"));
         await see(page, "tbody tr", "db ingress[1]: denied");
@@ -152,6 +152,17 @@ browserSuite("views", () => {
         await see(page, "ins", "action: deny");
         await page.goBack();
         await see(page, ".box.Dropped", "fab3");
+    });
+
+    pageTest("drops are filtered by reason, also beyond the first rows", async (page) => {
+        await simulateFlows(page, Array.from({ length: 4001 }, (_, index) =>
+            flow("10.1.0.11 web-1", "10.1.1.11 db", "tcp/22", { state: "dropped", reason: index === 3000 ? "mtu" : "policy" })));
+        await page.goto("#/drops?domain=shop&reason=pol");
+        await see(page, ".notice", "Showing only 200");
+        await submit(page, { Reason: "MTU" });
+        await page.reload();
+        await see(page, ".notice", "latest 4,000 drops");
+        assert.deepEqual(await page.locator("tbody .badge").allTextContents(), ["mtu"]);
     });
 
     pageTest("control characters are escaped", async (page) => {

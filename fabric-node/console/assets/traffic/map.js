@@ -2,6 +2,7 @@
 
 import { get } from "../api.js";
 import { fill, html } from "../dom.js";
+import { LIMIT_MAX } from "../flows.js";
 import { number } from "../format.js";
 import { currentRoute, remember } from "../route.js";
 import { loadObjects } from "../topology/objects.js";
@@ -14,15 +15,13 @@ import { trafficPicture } from "./picture.js";
 
 /** @import { Edge } from "./edges.js" */
 
-/** The largest `limit` that the API accepts. */
-const LIMIT = "4000";
 /** Bounds the time of the layout, and keeps the picture legible. */
 const EDGES_MAX = 30;
 
 /** @type {import("../main.js").View} */
 export async function trafficView(domain, signal) {
     /** @type {(dropped: boolean) => Promise<Api.Flows>} */
-    const getFlows = (dropped) => get(["domains", domain, "flows"], signal, { dropped: String(dropped), limit: LIMIT });
+    const getFlows = (dropped) => get(["domains", domain, "flows"], signal, { dropped: String(dropped), limit: String(LIMIT_MAX) });
     const [objects, ...answers] = await Promise.all([
         loadObjects(domain, signal, ["Endpoint", "Network", "LoadBalancer", "FloatingIP"]), getFlows(false), getFlows(true),
     ]);
