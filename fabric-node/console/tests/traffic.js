@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { before } from "node:test";
 import { box, browserSuite, flow, follow, pageTest, rewrite, see, simulateFlows } from "./browser.js";
-import { STATE, apply, holdConnection, lab, run } from "./lab.js";
+import { STATE, apply, holdConnection, keepRunning, lab, run } from "./lab.js";
 
 const IDENTITY = `${STATE}/editor.pem`;
 const [WEB1, WEB2, DB, BACKUP] = ["10.1.0.11 web-1", "10.1.0.12 web-2", "10.1.1.11 db", "10.1.1.12 backup"];
@@ -35,6 +35,47 @@ browserSuite("traffic", () => {
         await see(page, "h2 .badge", "Dropped");
         await page.goBack();
         await see(page, ".flow", /web-1.*db.*icmp policy.*db ingress\[1\]: denied/);
+    });
+
+    pageTest("a denied connection counts once", async (page, test) => {
+        keepRunning(test, "shop-web-1", "bash", "-c", "while sleep 1; do echo; done >/dev/udp/10.1.1.11/777");
+        for (const [view, state] of [["flows", "denied"], ["drops", "policy"]]) {
+            await page.goto(`#/${view}?domain=shop&protocol=udp&port=777`);
+            await see(page, "tbody .badge", state);
+        }
+        await page.getByRole("link", { name: "Traffic" }).click();
+        await label(page, "app=web app=db").click();
+        assert.deepEqual(await page.locator(".flow", { hasText: ":777udp" }).locator(".badge").allTextContents(), ["policy"]);
+    });
+
+    pageTest("drops of replies and before NAT belong to their denied connection", async (page) => {
+        const via = { address: "203.0.113.34", name: null, port: 80 };
+        const denied = flow(WEB1, WEB2, "tcp/80", { state: "denied", original_destination: via });
+        await simulateFlows(page, [
+            denied,
+            flow(WEB1, via.address, "tcp/80", DROPPED),
+            flow(WEB2, WEB1, "tcp", { ...DROPPED, source: denied.destination, destination: denied.source }),
+            flow(WEB1, WEB2, "icmp/0", { state: "denied" }),
+            flow(WEB2, WEB1, "icmp/0", DROPPED),
+            flow(WEB1, WEB2, "udp/80", DROPPED),
+        ]);
+        await page.goto("#/traffic?domain=shop");
+        await see(page, "aside .item", "web → web3 flows, 3 denied");
+    });
+
+    pageTest("IPv6 probes are not mapped", async (page) => {
+        const drop = (from, to, reason, service = "icmpv6") => flow(from, to, service, { state: "dropped", reason });
+        await simulateFlows(page, [
+            drop("::", "ff02::1:ff00:b", "dad_probe"),
+            drop("::", "ff02::16", "multicast"),
+            drop("fe80::b web-1", "ff02::2", "policy"),
+            drop("fe80::b web-1", "ff02::2", "rogue_server"),
+            drop("fe80::b web-1", "ff02::2", "policy", "udp/9"),
+            drop("fe80::b web-1", "fe80::c db", "policy"),
+        ]);
+        await page.goto("#/traffic?domain=shop");
+        assert.deepEqual(await labels(page), { "app=web Multicast": "✕ icmpv6, ✕ udp/9", "app=web app=db": "✕ icmpv6" });
+        await see(page, "aside .item", "Multicast2 flows");
     });
 
     pageTest("an editor sees the map", async (page) => {

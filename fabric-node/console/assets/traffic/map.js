@@ -10,6 +10,7 @@ import { Viewport } from "../topology/viewport.js";
 import { notice, partialNotice, placeholder, small } from "../widgets.js";
 import { buildEdges } from "./edges.js";
 import { grouping, labelKeys } from "./groups.js";
+import { mergeFlows } from "./merge.js";
 import { edgeDetails, edgeList, groupName } from "./panel.js";
 import { trafficPicture } from "./picture.js";
 
@@ -25,7 +26,7 @@ export async function trafficView(domain, signal) {
     const [objects, ...answers] = await Promise.all([
         loadObjects(domain, signal, ["Endpoint", "Network", "LoadBalancer", "FloatingIP"]), getFlows(false), getFlows(true),
     ]);
-    const flows = answers.flatMap((answer) => answer.flows);
+    const flows = mergeFlows(answers[0].flows, answers[1].flows);
     const unreachable = [...new Set(answers.flatMap((answer) => answer.unreachable))];
     return [
         partialNotice({ partial: answers.some(({ partial }) => partial), unreachable }),
