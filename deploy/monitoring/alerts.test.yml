@@ -34,7 +34,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, name: c }
-            exp_annotations: { summary: Other nodes consider c dead. Restore or remove it. }
+            exp_annotations: { summary: "Other nodes consider c dead. Start its daemon, or remove it if the host is gone for good." }
 
   - interval: 1m
     input_series:
@@ -129,7 +129,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, domain: red }
-            exp_annotations: { summary: Domain red lacks SNAT ports. Run fabricctl describe gateway. }
+            exp_annotations: { summary: Domain red lacks SNAT ports. Run fabricctl get gateways -d red. }
 
   - interval: 1m
     input_series:
@@ -152,7 +152,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, domain: red, chain: web }
-            exp_annotations: { summary: A step of chain red/web fails. Run fabricctl describe chain. }
+            exp_annotations: { summary: A step of chain red/web fails. Run fabricctl describe chain red/web. }
 
   - interval: 1m
     input_series:
@@ -174,4 +174,4 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, user: prom }
-            exp_annotations: { summary: "The certificate of prom expires within a week. Run fabricctl user renew, or user revoke." }
+            exp_annotations: { summary: "The certificate of prom expires within a week. Run fabricctl user renew prom --ttl 90d on an anchor, and install the new file." }

@@ -21,7 +21,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Other nodes consider {{ $labels.name }} dead. Restore or remove it.
+          summary: Other nodes consider {{ $labels.name }} dead. Start its daemon, or remove it if the host is gone for good.
 
       - alert: FabricPathDown
         expr: count by (job, name) (fabric_path_up == 0)
@@ -58,7 +58,9 @@ groups:
           and max by (job, user) (max_over_time(fabric_user_certificate_left_seconds[8d])) > 7 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The certificate of {{ $labels.user }} expires within a week. Run fabricctl user renew, or user revoke.
+          summary: >-
+            The certificate of {{ $labels.user }} expires within a week.
+            Run fabricctl user renew {{ $labels.user }} --ttl 90d on an anchor, and install the new file.
 
       - alert: FabricDomainNotProgrammed
         expr: fabric_domain_programmed == 0
@@ -85,7 +87,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Domain {{ $labels.domain }} lacks SNAT ports. Run fabricctl describe gateway.
+          summary: Domain {{ $labels.domain }} lacks SNAT ports. Run fabricctl get gateways -d {{ $labels.domain }}.
 
       - alert: FabricNoHealthyBackend
         expr: max by (job, domain, load_balancer) (fabric_load_balancer_backends{state="healthy"}) == 0
@@ -99,7 +101,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: A step of chain {{ $labels.domain }}/{{ $labels.chain }} fails. Run fabricctl describe chain.
+          summary: A step of chain {{ $labels.domain }}/{{ $labels.chain }} fails. Run fabricctl describe chain {{ $labels.domain }}/{{ $labels.chain }}.
 
       - alert: FabricFlowLogLoss
         expr: increase(fabric_flow_log_lost_total[5m]) > 0

@@ -118,7 +118,9 @@ impl HostInterfaces<'_> {
             )));
         }
         if link.master.is_some() {
-            let text = format!("the interface {name} is a port of a bridge or bond: `ip link set {name} nomaster`");
+            let text = format!(
+                "the interface {name} is a port of a bridge or bond: name a tap or a veth; if this is a workload's, run `ip link set {name} nomaster`"
+            );
             return Err(Waiting(text));
         }
         if self.underlay.contains(&link.ifindex) {
@@ -129,7 +131,7 @@ impl HostInterfaces<'_> {
         let mut own = self.addresses.iter().filter(|a| a.ifindex == link.ifindex);
         match own.find(|a| !is_link_local(a.ip)) {
             Some(own) => Err(Waiting(format!(
-                "the interface {name} has the host's address {}: remove it with `ip address flush dev {name}`",
+                "the interface {name} has the host's address {}: name a tap or a veth; if this is a workload's, run `ip address flush dev {name}`",
                 own.ip
             ))),
             None => Ok(()),

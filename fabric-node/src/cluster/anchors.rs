@@ -124,7 +124,7 @@ fn quorum_warning(view_reader: &ViewReader, gone: NodeId) -> String {
             "; the next node that joins will replace it".to_owned()
         }
         _ if members >= 3 && view_reader.membership.lacks_anchors() => "; a live member will replace it".to_owned(),
-        _ => "; `fabricctl anchor add NODE` makes another one".to_owned(),
+        _ => "; with three or more nodes, `fabricctl anchor add NODE` makes another one".to_owned(),
     };
     format!(
         "it was an anchor: of the {left} left, {majority} must be online for joins, removals and address \

@@ -18,8 +18,8 @@ use super::{API_PORT, Address, AdvertisedAddress, Config, SavedFlags};
 )]
 #[command(about = "Run this host's node of a Fabric cluster")]
 #[command(after_help = "Create a cluster:
-  first host:   fabric-node init && systemctl start fabric-node && fabricctl token create
-  other hosts:  fabric-node join TOKEN && systemctl start fabric-node
+  first host:   fabric-node init && systemctl enable --now fabric-node && fabricctl token create
+  other hosts:  fabric-node join TOKEN && systemctl enable --now fabric-node
 
 Ports: UDP 7790 (mesh: QUIC), UDP 4789 (VXLAN) and UDP 6081 (Geneve) between all hosts; TCP 7791 (API) if enabled.
 
@@ -79,7 +79,7 @@ Create tokens with `fabricctl token create` on an anchor, by default one of the 
     #[command(
         after_help = "Options set by neither a flag nor the configuration file use the values given to `init` or `join`.
 
-The API serves metrics for Prometheus at /metrics, on the socket and, with an admin's certificate, over TLS:
+The API serves metrics for Prometheus at /metrics, on the socket and, with a monitor's certificate, over TLS:
   curl --unix-socket /run/fabric/api.sock http://localhost/metrics"
     )]
     Run {
@@ -135,7 +135,7 @@ until you run `fabricctl node remove` on an anchor.")]
     },
 
     /// Print the default configuration, with every key documented
-    #[command(after_help = "Example:\n  fabric-node config > /etc/fabric/fabric-node.toml")]
+    #[command(after_help = "Example:\n  fabric-node config > new.toml")]
     Config,
 
     /// Check the configuration, kernel features, bpffs, ports, MTU and clock without changing anything

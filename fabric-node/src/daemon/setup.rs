@@ -79,8 +79,7 @@ pub(super) async fn init(
         )?;
         restore_addresses(backup, &loaded.config.node.data, out)?;
     }
-    let next =
-        "start the node (`systemctl start fabric-node`), then make tokens for others with `fabricctl token create`";
+    let next = "start the node (`systemctl enable --now fabric-node`), then make tokens for others with `fabricctl token create`";
     save_flags(loaded, &outcome, next, out)
 }
 
@@ -185,7 +184,12 @@ pub(super) async fn join(loaded: &LoadedConfig, token: &str, out: &mut impl Writ
     if matches!(outcome, Outcome::Already { .. }) {
         writeln!(out, "it will also look for its peers at the token's address")?;
     }
-    save_flags(loaded, &outcome, "start the node (`systemctl start fabric-node`)", out)
+    save_flags(
+        loaded,
+        &outcome,
+        "start the node (`systemctl enable --now fabric-node`)",
+        out,
+    )
 }
 
 /// Looks up the anchor's current address in etcd and retries the join there. Used if the address in the token is

@@ -103,7 +103,7 @@ pub(super) fn check_interface(name: &str) -> Result<(), ApiError> {
         }
         if let Some(ip) = entry.address.as_ref().and_then(host_address) {
             return Err(ApiError::refused(format!(
-                "the interface {name} has the host's address {ip}: remove the address, or name a tap or a veth"
+                "the interface {name} has the host's address {ip}: name a tap or a veth; if this is a workload's, remove the address"
             )));
         }
     }

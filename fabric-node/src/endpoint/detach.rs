@@ -37,7 +37,7 @@ pub(crate) async fn detach(local: &LocalEndpoints, domain: &Label, name: &Label)
                 .get(host)
                 .map_or_else(|| host.to_string(), ToString::to_string);
             Err(ApiError::refused(format!(
-                "{domain}/{name} is attached on {host}; detach it there"
+                "{domain}/{name} is attached on {host}; detach it there, or attach it on another host if that one is down"
             )))
         }
         None => Ok(released),

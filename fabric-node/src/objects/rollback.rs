@@ -221,7 +221,7 @@ fn attached_endpoints(
         let (node, _) = view?.endpoints.get(&name)?.attachment.as_ref()?;
         let host = node_names(&[*node], names).concat();
         let why = format!(
-            "it did not exist then, and is attached on {host}: `fabricctl endpoint detach {domain}/{name}` there first"
+            "it did not exist then, and is attached on {host}: `fabricctl endpoint detach {domain}/{name}` there first, or delete the endpoint"
         );
         Some(obstacle(domain, &change.key, why))
     });

@@ -89,7 +89,9 @@ fn lost_votes(state: &State) -> Option<Alarm> {
     let anchors = state.roster().cluster().anchors.nodes.clone();
     let then = match anchors.len() {
         1 => "there is no other anchor, so run `fabricctl cluster recover` here",
-        _ => "it copies the other anchors' votes within a minute if they run",
+        _ => {
+            "it copies the other anchors' votes within a minute if they run; if too many are lost or damaged, see `fabricctl cluster recover`"
+        }
     };
     let message = format!("this anchor does not vote, because its store was damaged; {then}");
     (state.has_lost_votes() && anchors.contains(&state.id())).then(|| alarm("anchor-votes-lost", message))
@@ -129,7 +131,8 @@ fn root(state: &State) -> Option<Alarm> {
     let left = not_after.saturating_sub(wallclock::since_epoch());
     (left < ROOT_EXPIRES_SOON).then(|| {
         let words = format!(
-            "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`",
+            "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`, which locks out all \
+             users of the HTTPS API until `fabricctl user renew`",
             format_duration(left)
         );
         alarm("ca-expiring", words)

@@ -38,7 +38,8 @@ pub enum Outcome {
 pub enum SetupError {
     /// The directory belongs to another cluster.
     #[error(
-        "{path} belongs to cluster {name} ({id}); to use it for another one, run `fabric-node reset --yes`, or choose another --data"
+        "{path} belongs to cluster {name} ({id}); to use it for another one, run `fabric-node leave` if it has peers, \
+         stop the daemon and run `fabric-node reset --yes`, or choose another --data"
     )]
     OtherCluster {
         /// The data directory.
@@ -50,7 +51,8 @@ pub enum SetupError {
     },
     /// A backup can only be restored into a new cluster.
     #[error(
-        "{0} holds a node already, and nothing was restored: run `fabric-node reset --yes` first, or choose another --data"
+        "{0} holds a node already, and nothing was restored: a restore creates a new cluster. To undo changes in this \
+         one, use `fabricctl rollback`; to abandon it, run `fabric-node reset --yes` first; or choose another --data"
     )]
     NotRestored(PathBuf),
     /// The token cannot be parsed.

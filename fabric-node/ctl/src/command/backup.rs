@@ -37,7 +37,7 @@ impl BackupSummary {
         } = self;
         format!(
             "{file}: {objects} objects of {domains} domains of cluster {cluster_name} ({cluster}) as of {taken}\n\
-             restore it with: fabric-node init --restore {file}"
+             create a new cluster from it with: fabric-node init --restore {file}"
         )
     }
 }

@@ -208,7 +208,7 @@ fn discarded(void_versions: &[VoidVersion]) -> String {
     let header = ["OBJECT", "VERSION", "TIME", "AUTHOR", "NODE", "WHAT"];
     let mut body = grid(&header, void_versions.iter().map(row));
     body += "The nodes that accepted these writes were removed before a majority of the anchors saw them: the writes are \
-     discarded.\nTo keep one, show it with `-o yaml` and apply it with `fabricctl apply -f FILE`.\nOther nodes may \
+     discarded.\nTo keep one, copy its kind, domain, name and spec from `-o yaml` for `fabricctl apply -f FILE`.\nOther nodes may \
      list other writes.\n";
     section("Discarded", &body)
 }
