@@ -174,4 +174,4 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, user: prom }
-            exp_annotations: { summary: "The certificate of prom expires within a week. Run fabricctl user renew prom --ttl 90d on an anchor, and install the new file." }
+            exp_annotations: { summary: "The certificate of prom expires within a week. Run fabricctl user renew prom on an anchor, and install the new file." }

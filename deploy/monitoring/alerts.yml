@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: >-
             The certificate of {{ $labels.user }} expires within a week.
-            Run fabricctl user renew {{ $labels.user }} --ttl 90d on an anchor, and install the new file.
+            Run fabricctl user renew {{ $labels.user }} on an anchor, and install the new file.
 
       - alert: FabricDomainNotProgrammed
         expr: fabric_domain_programmed == 0

@@ -12,6 +12,8 @@ pub(crate) fn steps() -> Vec<Step<Lab>> {
         step("curl_scrapes_metrics_as_a_monitor", monitor),
         step("export_can_be_edited_and_applied_repeatedly", export),
         step("report_has_no_names_addresses_or_keys", report),
+        step("users_renew_without_interruption_during_a_ca_rotation", rotation),
+        step("running_node_is_not_purged_as_a_former_one", purge),
         step("fleet_status_includes_a_lost_host", fleet),
     ]
 }
@@ -109,6 +111,42 @@ fn report(lab: &Lab) -> Result<()> {
             "BEGIN",
         ],
     )
+}
+
+fn rotation(lab: &Lab) -> Result<()> {
+    let [old, new] = ["old.pem", "new.pem"].map(|name| lab.host_folder("fab1").join(name).display().to_string());
+    let works = |identity: &str| ctl(lab, &format!("--api https://192.0.2.2 --identity {identity} whoami"));
+    let created = lab.json("fab1", &["user", "create", "driver", "--ttl", "90d", "--out", &old])?;
+    ctl(lab, "ca rotate")?;
+    eventually("new node certificates", || {
+        contains(&ctl(lab, "ca show")?, &["--finish"])
+    })?;
+    let renewed = lab.json("fab1", &["user", "renew", "driver", "--out", &new])?;
+    ensure!(
+        renewed["not_after"].as_str() >= created["not_after"].as_str(),
+        "{renewed}"
+    );
+    works(&old).and_then(|_| works(&new))?;
+    ctl(lab, "ca rotate --finish")?;
+    eventually("only the new identity works", || {
+        ensure!(works(&old).is_err());
+        works(&new).map(drop)
+    })
+}
+
+fn purge(lab: &Lab) -> Result<()> {
+    let (status, empty) = (lab.json("fab1", &["status"])?, tempfile::tempdir()?);
+    let mut purge = lab.program("fab1", "fabric-node");
+    purge
+        .args(["purge", "--former"])
+        .args(status["node"]["id"].as_str())
+        .arg("--data")
+        .arg(empty.path());
+    let output = purge
+        .arg("--config")
+        .arg(lab.host_folder("fab1").join("config.toml"))
+        .output()?;
+    contains(&String::from_utf8(output.stderr)?, &["is running"])
 }
 
 fn fleet(lab: &Lab) -> Result<()> {

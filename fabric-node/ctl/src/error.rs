@@ -41,7 +41,7 @@ pub enum Problem {
     )]
     NoIdentity(String),
     /// The identity is invalid, expired or inaccessible.
-    #[error("{path}: {why}; get a new one with `fabricctl user renew NAME --ttl TIME --out FILE` on an anchor")]
+    #[error("{path}: {why}; get a new one with `fabricctl user renew NAME --out FILE` on an anchor")]
     Identity {
         /// The identity file.
         path: PathBuf,
@@ -58,7 +58,7 @@ pub enum Problem {
     },
     /// The node rejected the client's certificate.
     #[error(
-        "{api} refused the identity: {why}; get a new one with `fabricctl user renew NAME --ttl TIME --out FILE` on an anchor of \
+        "{api} refused the identity: {why}; get a new one with `fabricctl user renew NAME --out FILE` on an anchor of \
          its cluster"
     )]
     NotLetIn {

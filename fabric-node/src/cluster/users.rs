@@ -41,9 +41,20 @@ pub(crate) async fn issue(
     name: &Label,
     request: &UserRequest,
 ) -> Result<UserCertificate, ApiError> {
-    let life = Duration::from_secs(request.ttl_s);
     let records = records(view_reader);
     let mut latest = BTreeMap::from_iter(records.iter().map(|(key, user)| (&user.name, (key, user))));
+    let kept = latest.get(name).filter(|_| request.keep_ttl).and_then(|(key, user)| {
+        let issued = view_reader.membership.read(|replica| written_at(replica, key))?;
+        // Whole minutes, because the record is written a moment after the certificate.
+        Some(
+            user.not_after
+                .as_secs()
+                .checked_sub(issued.millis / 1000)?
+                .max(1)
+                .next_multiple_of(60),
+        )
+    });
+    let life = Duration::from_secs(kept.unwrap_or(request.ttl_s));
     if latest.remove(name).is_none() && request.renew {
         return Err(ApiError::not_found(format!(
             "the user {name} is unknown or revoked; create it with `fabricctl user create {name} --role ROLE`"

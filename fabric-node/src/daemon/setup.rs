@@ -241,6 +241,15 @@ pub(super) async fn purge(config: &Config, former: Option<NodeId>, out: &mut imp
     if let Some(former) = former
         && own.as_ref().ok() != Some(&former)
     {
+        if ctl::node_id_at_socket(&config.api.socket)
+            .await
+            .is_ok_and(|running| running == former.as_str())
+        {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("node {former} is running with another data directory; check --data"),
+            ));
+        }
         return purge_kernel(config, former, out).await;
     }
     let node = own?;

@@ -1,5 +1,6 @@
 //! Builds the parts of the daemon and starts their tasks.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::api::server::https::{self, Credentials};
 use crate::api::server::refusals::Refusals;
 use crate::api::server::unix::{self, ServeError};
 use crate::api::types::Alarm;
+use crate::api::types::error::ApiError;
 use crate::cluster::restamp;
 use crate::config::resolve::{Addresses, ResolveError};
 use crate::config::{Config, Etcd};
@@ -47,6 +49,7 @@ use crate::status::sources::StatusSources;
 use crate::tasks::Tasks;
 use crate::write_lock::WriteLock;
 
+const REBUILD_PATIENCE: Duration = Duration::from_secs(10);
 /// How long startup waits for the stored state to be applied to the datapath.
 const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -106,9 +109,13 @@ pub(super) async fn start(
         error => error.into(),
     })?;
     let callee = Arc::new(OnceLock::new());
+    let membership = tokio::select! {
+        started = Membership::start(setup::membership_config(config, &host)?, handler(callee.clone())) => started?,
+        never = explain_stalled_start(config, &unix) => match never {},
+    };
     let startup = Startup {
         config,
-        membership: Membership::start(setup::membership_config(config, &host)?, handler(callee.clone())).await?,
+        membership,
         addresses,
         packages: Packages::in_data_directory(&config.node.data),
         retained: Retained::open(&config.node.data),
@@ -131,6 +138,23 @@ pub(super) async fn start(
         membership: startup.membership,
         reconcile: node.reconcile.clone(),
     })
+}
+
+/// Clients wait for a starting daemon. One that rebuilds its store may wait for a peer for ever, so it tells them.
+async fn explain_stalled_start(config: &Config, listener: &UnixListener) -> Infallible {
+    loop {
+        tokio::time::sleep(REBUILD_PATIENCE).await;
+        if service::is_store_incomplete(&config.node.data) {
+            let error = ApiError::try_again(
+                "this node's store was damaged, and it waits for a peer's records while forwarding continues: start another \
+                 node; only if none is left, stop the daemon, then run `fabric-node reset --yes` and `fabric-node init --restore BACKUP`",
+            );
+            // A connection must not outlast this state.
+            let router =
+                axum::Router::new().fallback(move || std::future::ready(([("connection", "close")], error.clone())));
+            unix::serve_borrowed(listener, router, std::future::pending()).await;
+        }
+    }
 }
 
 fn check_flow_log(config: &Config) -> Result<(), Failure> {

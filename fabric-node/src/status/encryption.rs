@@ -1,10 +1,11 @@
 //! Reports which tunnels are encrypted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use datapath::{AppliedEncryption, PathState, PathVerdict};
 use membership::id::{Label, NodeId};
+use membership::service::Liveness;
 use overlay::forwarding::ConditionReason;
 use overlay::object::Kind;
 use overlay::view::View;
@@ -32,6 +33,7 @@ pub(crate) struct Report {
     /// `None` if this host does not use encryption.
     local: Option<AppliedEncryption>,
     paths: BTreeMap<NodeId, PathState>,
+    dead: BTreeSet<NodeId>,
 }
 
 impl Report {
@@ -39,6 +41,13 @@ impl Report {
         Self {
             here: sources.membership.id(),
             names: sources.views.node_names(),
+            dead: sources
+                .membership
+                .members()
+                .iter()
+                .filter(|member| member.liveness == Liveness::Dead)
+                .map(|member| member.id)
+                .collect(),
             keys: sources.views.keys(),
             local: sources.reconcile.encryption(),
             paths: sources.paths.encrypted.borrow().clone(),
@@ -54,7 +63,9 @@ impl Report {
         Some(
             match (age, self.paths.get(&host).map(|it| it.verdict).unwrap_or_default()) {
                 (Some(_), PathVerdict::Up) => PeerEncryption::Encrypted,
-                (Some(age), PathVerdict::Unknown) if age < SESSION_LIFE => PeerEncryption::Encrypted,
+                (Some(age), PathVerdict::Unknown) if age < SESSION_LIFE && !self.dead.contains(&host) => {
+                    PeerEncryption::Encrypted
+                }
                 _ => PeerEncryption::Down,
             },
         )

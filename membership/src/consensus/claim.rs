@@ -226,7 +226,7 @@ pub enum ClaimError {
     #[error("a key that is claimed has 1 to {KEY_MAX} bytes, not {0}")]
     Key(usize),
     /// Too few anchors answered in time.
-    #[error("{answered} of {} anchors answered, {} are needed: {}; check that they run and can be reached", anchors.nodes.len(), anchors.majority(), format_anchors(anchors))]
+    #[error("{answered} of {} anchors answered, {} are needed: {}; check that they run and can be reached, and their alarms in `fabricctl status --all`", anchors.nodes.len(), anchors.majority(), format_anchors(anchors))]
     NoMajority {
         /// The number of anchors that answered.
         answered: usize,

@@ -265,7 +265,14 @@ fn anchors(state: &State, mesh: &Mesh, gossip: &Gossip) -> Option<Alarm> {
         .collect();
     let all = config.anchors().len();
     let Some(spare) = (all - lost.len()).checked_sub(config.majority()) else {
-        let named: Vec<String> = lost.iter().map(ToString::to_string).collect();
+        let named: Vec<String> = lost
+            .iter()
+            .map(|node| {
+                roster
+                    .record(*node)
+                    .map_or_else(|| node.to_string(), |record| record.name.to_string())
+            })
+            .collect();
         let words = format!(
             "{} of {all} anchors cannot be reached from here ({}): until a majority can, no node joins or is \
              removed, and hosts get no further allocated IPv4 addresses; start them, or check the underlay; if they are \

@@ -71,6 +71,11 @@ impl HandlerSlot {
                 Ok(Served::Renewed(node)) => {
                     tracing::info!(%node, %from, "renewed the certificate of a member that the mesh had rejected");
                 }
+                Err(join::Denied::Superseded(_)) => mesh.refuse(
+                    Counter::RefusedJoin,
+                    from,
+                    "it has not joined the recovered cluster; see `fabricctl status` on that host",
+                ),
                 Err(denied) => mesh.refuse(Counter::RefusedJoin, from, &denied.to_string()),
             }
         })

@@ -54,3 +54,9 @@ pub fn delete_node(data: &Path, hold: DataDirLock) -> Result<(), StartError> {
     drop(hold);
     Ok(DataDir::at(data).delete_node()?)
 }
+
+/// Whether the node has set a damaged store aside, and has not fetched its records yet.
+#[must_use]
+pub fn is_store_incomplete(data: &Path) -> bool {
+    DataDir::at(data).is_store_incomplete()
+}

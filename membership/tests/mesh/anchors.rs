@@ -323,8 +323,5 @@ async fn unreachable_quorum_raises_alarm() {
     b.shutdown().await;
     until("the alarm is raised", || alarm().is_some()).await;
     let words = alarm().map(|alarm| alarm.message).unwrap_or_default();
-    assert!(
-        words.contains(&b.id().to_string()) && words.contains("2 of 3"),
-        "{words}"
-    );
+    assert!(words.contains("two") && words.contains("2 of 3"), "{words}");
 }

@@ -27,7 +27,7 @@ impl Default for TokenRequest {
 #[serde(deny_unknown_fields)]
 pub struct UserRequest {
     /// The user name, which is recorded as the author of changes made with the certificate.
-    #[schema(pattern = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
+    #[schema(pattern = "^[A-Za-z0-9]([A-Za-z0-9._@-]{0,61}[A-Za-z0-9])?$")]
     pub name: String,
     /// A certificate signing request for an Ed25519 key (PKCS #10 as PEM). Only its public key is used.
     pub request: String,
@@ -45,6 +45,9 @@ pub struct UserRequest {
     /// Refuses a name that is unknown or revoked, instead of creating the user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renew: bool,
+    /// Gives a known user's certificate the lifetime of the previous one, in place of `ttl_s`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_ttl: bool,
 }
 
 fn default_user_ttl() -> u64 {
@@ -60,6 +63,7 @@ impl Default for UserRequest {
             role: None,
             domains: Vec::new(),
             renew: false,
+            keep_ttl: false,
         }
     }
 }

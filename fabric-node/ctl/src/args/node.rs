@@ -29,7 +29,8 @@ If the host still works, use `fabric-node leave` there instead; `fabric-node res
         #[arg(value_parser = super::values::node)]
         node: String,
 
-        /// Also discard everything the node ever wrote, restoring earlier versions where the history has them
+        /// Also discard everything the node ever wrote, restoring earlier versions where the history has them.
+        /// Objects that it created are deleted, so take a backup first
         #[arg(long)]
         disown: bool,
     },

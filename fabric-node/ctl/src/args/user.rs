@@ -57,9 +57,9 @@ Run this on an anchor, over the unix socket. Earlier certificates stay valid unt
         #[arg(value_parser = Label::of_user)]
         name: Label,
 
-        /// Lifetime, such as 8h or 30d; at most 90d, or 1y for a monitor
-        #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
-        ttl: Duration,
+        /// Lifetime, such as 8h or 30d; at most 90d, or 1y for a monitor [default: as before]
+        #[arg(long, value_parser = humantime::parse_duration)]
+        ttl: Option<Duration>,
 
         /// Output file for the key, certificate and cluster roots (PEM, mode 0600)
         #[arg(long, value_name = "FILE", default_value = "NAME.pem")]

@@ -84,7 +84,9 @@ fn progress(ca: &Ca) -> String {
     let rotating = ca.roots.len() > 1;
     match (&ca.pending[..], rotating) {
         ([], false) => so_far,
-        ([], true) => format!("{so_far}; next: fabricctl ca rotate --finish"),
+        ([], true) => {
+            format!("{so_far}; renew all users (`fabricctl user list`), and next: fabricctl ca rotate --finish")
+        }
         (pending, _) => format!("{so_far}; not yet: {}", pending.join(", ")),
     }
 }

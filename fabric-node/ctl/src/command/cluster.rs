@@ -15,10 +15,7 @@ pub(super) fn recovery(recovered: &Recovered) -> String {
     .to_owned();
     for (heading, names) in [
         ("Nodes that do not answer, and are removed", &recovered.removed),
-        (
-            "Users that need `fabricctl user renew NAME --ttl TIME`",
-            &recovered.users,
-        ),
+        ("Users that need `fabricctl user renew NAME`", &recovered.users),
         (
             "Nodes that need `fabricctl cluster recover --token TOKEN`",
             &recovered.survivors,

@@ -10,6 +10,7 @@ mod observe;
 
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use fabric_client::types::chain::Push;
 use fabric_client::types::changes::Diff;
@@ -18,14 +19,14 @@ use fabric_client::types::quarantine::{Quarantined, Released};
 use fabric_client::types::recovery::Recover;
 use fabric_client::types::{
     Applied, Attach, Attached, Caller, Detached, Drop, Function, FunctionLoad, FunctionRemoved, Peer, Release,
-    Replicated, Status, Token, TokenInfo, TokenRequest, UserInfo, UserRevoked,
+    Replicated, Status, Token, TokenInfo, TokenRequest, UserInfo, UserRequest, UserRevoked,
 };
 use fabric_client::{Client, path_segment};
 use membership::id::Label;
 use overlay::object::Kind;
 use overlay::text::escape;
 
-use super::user::{self, Created};
+use super::user::{self, Created, Issue};
 use super::{anchor, backup, ca, cluster, console, encryption, explain, health, package, pages, report, watch};
 use crate::args::{
     Api, AttachArgs, CaCommand, Cli, ClusterCommand, Command, CompareArgs, DiffArgs, EndpointCommand, FunctionArgs,
@@ -258,17 +259,24 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
             session.show(&answer, |it| format!("user {} revoked", it.name))?;
             session.warn(&answer.warnings)
         }
-        Command::User(UserCommand::Create(args)) => session.issue(args, false).await,
+        Command::User(UserCommand::Create(args)) => session.issue(args, Issue::Create).await,
         Command::User(UserCommand::Renew { name, ttl, out, force }) => {
             let args = UserArgs {
                 name,
                 role: None,
                 domains: Vec::new(),
-                ttl,
+                ttl: ttl.unwrap_or(Duration::from_secs(UserRequest::default().ttl_s)),
                 out,
                 force,
             };
-            session.issue(args, true).await
+            session
+                .issue(
+                    args,
+                    Issue::Renew {
+                        keep_ttl: ttl.is_none(),
+                    },
+                )
+                .await
         }
         // Handled above, because they need no daemon.
         Command::Completions { .. }
@@ -341,8 +349,8 @@ impl<O: Write, E: Write> Session<'_, O, E> {
         self.warn(&answer.warnings)
     }
 
-    async fn issue(&mut self, args: UserArgs, renew: bool) -> Result<(), Problem> {
-        let created = user::create(&self.client, args, renew).await?;
+    async fn issue(&mut self, args: UserArgs, issue: Issue) -> Result<(), Problem> {
+        let created = user::create(&self.client, args, issue).await?;
         self.show(&created, Created::text)?;
         self.warn(&created.warnings)
     }

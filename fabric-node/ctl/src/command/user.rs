@@ -86,8 +86,14 @@ async fn warnings(client: &Client, args: &UserArgs, user: &UserInfo) -> Vec<Stri
     warnings
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Issue {
+    Create,
+    Renew { keep_ttl: bool },
+}
+
 /// Generates a key, requests its certificate and writes the identity file.
-pub(super) async fn create(client: &Client, mut args: UserArgs, renew: bool) -> Result<Created, Problem> {
+pub(super) async fn create(client: &Client, mut args: UserArgs, issue: Issue) -> Result<Created, Problem> {
     if args.out == Path::new("NAME.pem") {
         args.out = format!("{}.pem", args.name).into();
     }
@@ -105,7 +111,8 @@ pub(super) async fn create(client: &Client, mut args: UserArgs, renew: bool) -> 
         ttl_s: args.ttl.as_secs(),
         role: args.role,
         domains: args.domains.iter().map(ToString::to_string).collect(),
-        renew,
+        renew: issue != Issue::Create,
+        keep_ttl: issue == Issue::Renew { keep_ttl: true },
     };
     let pem = key.to_pem().map_err(|error| unmade(error.to_string()))?;
     let made: UserCertificate = client.post("/v1/users", &asked).await?;

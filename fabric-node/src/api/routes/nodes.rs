@@ -55,7 +55,8 @@ pub(super) async fn recover(
     ConnectInfo(author): ConnectInfo<Author>,
     body: RequestBody,
 ) -> JsonResult<Recovered> {
-    require_local_user(&author)?;
+    let message = "a recovery needs the unix socket: run it on any surviving host".to_owned();
+    require_local_user(&author).map_err(|error| ApiError { message, ..error })?;
     daemon.recover(&author, body.json()?).await.map(Json)
 }
 

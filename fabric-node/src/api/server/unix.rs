@@ -88,6 +88,10 @@ fn bind_private(path: &Path) -> std::io::Result<UnixListener> {
 
 /// Serves until `stop` resolves; requests in progress are finished.
 pub async fn serve(listener: UnixListener, router: Router, stop: impl Future<Output = ()> + Send) {
+    serve_borrowed(&listener, router, stop).await;
+}
+
+pub(crate) async fn serve_borrowed(listener: &UnixListener, router: Router, stop: impl Future<Output = ()> + Send) {
     let connections = Connections::new(router, CONNECTIONS_MAX);
     let accept = async {
         loop {

@@ -94,7 +94,9 @@ pub enum InvalidChange {
     #[error("node {0} is not an anchor")]
     NoAnchor(NodeId),
     /// The change would leave no anchor.
-    #[error("node {0} is the only anchor: make another one first, with `fabricctl anchor add`")]
+    #[error(
+        "node {0} is the only anchor: make another one first, with `fabricctl anchor add`; the last node of a cluster needs only `fabric-node reset`"
+    )]
     LastAnchor(NodeId),
     /// The anchor list is full.
     #[error("there are {ANCHORS_MAX} anchors, which is the maximum: remove one first, with `fabricctl anchor remove`")]

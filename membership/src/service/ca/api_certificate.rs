@@ -44,11 +44,14 @@ impl Membership {
     async fn update_api_certificate(&self, names: &[String]) -> Result<(), String> {
         let (state, mesh, names) = (&self.0.state, &self.0.mesh, names.to_vec());
         let node_certificate = Digest::of(&[&state.identity().certificate]);
-        if load(state).is_some_and(|stored| stored.names == names && stored.node_certificate == node_certificate) {
+        // During a rotation, users' identity files know only the old root. Its certificate stays until it is distrusted.
+        let is_current =
+            |stored: &Stored| stored.node_certificate == node_certificate || !has_own_root(state, &stored.certificate);
+        if load(state).is_some_and(|stored| stored.names == names && is_current(&stored)) {
             return Ok(());
         }
         let checked = |certificate: Bytes| {
-            is_valid(state, &certificate)
+            (is_valid(state, &certificate) && has_own_root(state, &certificate))
                 .then_some(certificate)
                 .ok_or("it is invalid".to_owned())
         };
@@ -101,11 +104,12 @@ fn load(state: &State) -> Option<Stored> {
     is_valid(state, &stored.certificate).then_some(stored)
 }
 
-/// It must have the root of the node's certificate, so that it follows a rotation.
-fn is_valid(state: &State, certificate: &Bytes) -> bool {
+fn has_own_root(state: &State, certificate: &Bytes) -> bool {
     let roots = state.trust.roots();
     roots.signer(certificate) == roots.signer(&state.identity().certificate)
-        && roots
-            .check(certificate, wallclock::since_epoch())
-            .is_ok_and(|leaf| leaf.node == state.id())
+}
+
+fn is_valid(state: &State, certificate: &Bytes) -> bool {
+    let leaf = state.trust.roots().check(certificate, wallclock::since_epoch());
+    leaf.is_ok_and(|leaf| leaf.node == state.id())
 }

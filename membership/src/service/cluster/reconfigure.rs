@@ -87,7 +87,7 @@ pub enum ConfigChangeError {
     Stranded(Vec<NodeId>),
     /// Too few anchors answered.
     #[error(
-        "{agreed} of {} anchors agreed, {} are needed; check that they run and can be reached", anchors.nodes.len(), anchors.majority()
+        "{agreed} of {} anchors agreed, {} are needed; check that they run and can be reached, and their alarms in `fabricctl status --all`", anchors.nodes.len(), anchors.majority()
     )]
     NoMajority {
         /// Number of anchors that agreed.
