@@ -295,7 +295,7 @@ impl Importer {
     }
 
     /// Whether a later connection of another local workload has the key. A client's port is reused with another backend,
-    /// and a floating IP moves, without the former host noticing.
+    /// and a floating IP moves, without the former host noticing. The entry of an earlier connection is removed.
     fn is_superseded(&self, key: &ConnectionKey, entry: &Translation) -> Result<bool, Error> {
         let maps = &self.maps;
         if entry.flags & (TRANSLATION_INBOUND | TRANSLATION_FLOATING) == 0 || workload_of(key, entry) == key.source {
@@ -313,7 +313,16 @@ impl Importer {
                 Reverse((has_ended, elapsed(connection.seen, now)))
             }))
         });
-        Ok(local? >= imported?)
+        let is_superseded = local? >= imported?;
+        if !is_superseded {
+            // It would reappear from behind a permanent entry.
+            let removed = maps
+                .nat_half_open
+                .remove(&[*key])
+                .and_then(|()| maps.nat_crowded.remove(&[*key]));
+            removed.map_err(|stopped| stopped.error)?;
+        }
+        Ok(is_superseded)
     }
 
     /// Imports recently closed SNAT connections, so that this host respects their TIME_WAIT state when it reuses their
