@@ -20,14 +20,19 @@
       when: not fabric_survey.clusters
       run_once: true
 
+    - name: Leave out nodes that the cluster has excluded
+      ansible.builtin.fail:
+        msg: "{{ fabric_survey.excluded[inventory_hostname] }}"
+      when: inventory_hostname in fabric_survey.excluded
+
     # group_by would add the hosts in the order in which their workers finish.
-    - name: Order the reachable hosts, anchors first
+    - name: Order the reachable hosts, anchors first and new hosts last
       ansible.builtin.add_host:
         name: "{{ item }}"
         groups: fabric_reachable
       loop: >-
-        {{ ansible_play_hosts | select('in', fabric_survey.anchors) | list
-           + ansible_play_hosts | reject('in', fabric_survey.anchors) | list }}
+        {{ fabric_survey.members | select('in', ansible_play_hosts) | list
+           + ansible_play_hosts | reject('in', fabric_survey.members) | list }}
       changed_when: false
 
 - name: Install, configure and join

@@ -8,6 +8,8 @@ from typing import Any
 
 from ansible.errors import AnsibleFilterError
 
+EXCLUSION_ALARMS = ("cluster-recovered", "node-removed")
+
 
 def survey(hosts: list[str], hostvars: Mapping[str, Any], leaving: list[str]) -> dict[str, Any]:
     probes = {host: hostvars[host].get("fabric_probe", {}).get("ansible_facts", {}).get("fabric") for host in hosts}
@@ -15,15 +17,38 @@ def survey(hosts: list[str], hostvars: Mapping[str, Any], leaving: list[str]) ->
     clusters: dict[str, list[str]] = {}
     for host, facts in members.items():
         clusters.setdefault(facts["cluster_id"], []).append(host)
-    anchors = [host for host, facts in members.items() if facts["anchor"] and host not in leaving]
+    running = {host: facts["status"] for host, facts in members.items() if facts["running"] and host not in leaving}
+    excluded = {
+        host: alarm["message"]
+        for host, status in running.items()
+        for alarm in status["alarms"]
+        if alarm["name"] in EXCLUSION_ALARMS
+    }
+    # An isolated node has no quorum and may lack changes, so the best connected one comes first.
+    active = sorted((host for host in running if host not in excluded), key=lambda it: -running[it]["peers"]["live"])
+    anchors = agreed_anchors({host: running[host]["cluster"] for host in active})
     return {
         "names": node_names(hosts, hostvars),
         "unknown": [host for host, facts in probes.items() if not facts],
         "clusters": clusters,
-        # An isolated anchor has no quorum, so the best connected one comes first.
-        "anchors": sorted(anchors, key=lambda host: -members[host]["status"]["peers"]["live"]),
+        "members": sorted(members, key=lambda host: not members[host]["anchor"]),
+        "excluded": excluded,
+        "active": active,
+        "anchors": [host for host in active if members[host]["id"] in anchors],
         "stopped": len(members) > 1 and not any(facts["running"] for facts in members.values()),
     }
+
+
+def agreed_anchors(views: Mapping[str, Any]) -> set[str]:
+    """The anchors that every host lists. A former anchor that has not noticed a recovery still lists itself."""
+    if not views:
+        return set()
+    agreed: set[str] = set.intersection(*(set(view["anchors"]) for view in views.values()))
+    # survey.yml reports different clusters.
+    if not agreed and len({view["id"] for view in views.values()}) == 1:
+        names = {host: view["anchor_names"] for host, view in views.items()}
+        raise AnsibleFilterError(f"The hosts disagree on the anchors: {names}. Stop the nodes that missed a recovery.")
+    return agreed
 
 
 def node_names(hosts: list[str], hostvars: Mapping[str, Any]) -> dict[str, str]:

@@ -1,7 +1,9 @@
 ---
 - name: Require an anchor
   ansible.builtin.fail:
-    msg: The cluster exists, but none of its anchors is reachable and running, so this host cannot join.
+    msg: >-
+      The cluster exists, but none of its anchors was reachable and running when the playbook started, so this host cannot join.
+      If they are lost for good, run `fabricctl cluster recover` on a member.
   when: not fabric_anchor
 
 - name: Check the host
