@@ -24,8 +24,12 @@
 
 - name: Create the cluster
   ansible.builtin.command: fabric-node init --cluster-name {{ fabric_cluster_name | quote }}
-  when: inventory_hostname == fabric_founder
+  when: inventory_hostname == fabric_founder and fabric_restoring is not defined
   changed_when: true
+
+- name: Create the cluster from a backup
+  ansible.builtin.include_tasks: restore.yml
+  when: inventory_hostname == fabric_founder and fabric_restoring is defined and not ansible_check_mode
 
 - name: Join the cluster
   when: inventory_hostname != fabric_founder and not ansible_check_mode

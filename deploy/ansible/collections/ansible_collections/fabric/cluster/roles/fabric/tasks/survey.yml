@@ -3,7 +3,7 @@
 - name: Read the state of the node
   fabric.cluster.node_facts:
   register: fabric_probe
-  ignore_unreachable: "{{ fabric_leaving is defined }}"
+  ignore_unreachable: "{{ fabric_ignore_unreachable | default(fabric_leaving is defined) }}"
 
 - name: Summarize the results
   ansible.builtin.set_fact:

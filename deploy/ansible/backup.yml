@@ -1,0 +1,3 @@
+---
+- name: Back up the cluster to fabric_backup_file
+  ansible.builtin.import_playbook: fabric.cluster.backup
