@@ -83,6 +83,10 @@ wiped_first_host() {
     bare_hosts 1
     unreachable 2 unreachable 3 play_fails 'Refusing to create a cluster' site
     unreachable 2 unreachable 3 play_fails 'Refusing to create a cluster' site --limit Host1.example.com
+    on 2 'systemctl stop fabric-node'
+    on 3 'systemctl stop fabric-node'
+    play_fails 'none of its anchors' site
+    reports 2 status '.peers.live == 1'
     play_fails 'first run remove.yml' site -vvv
     ! grep -F fabric1. "$work/output" || fail "the output contains a token"
     expect 1 "$NOT_A_MEMBER"
