@@ -15,6 +15,7 @@ use membership::record::Body;
 use overlay::fact::Binding;
 use serde::{Deserialize, Serialize};
 
+use crate::blocking::blocking;
 use crate::locks::lock;
 use crate::private_file;
 
@@ -26,6 +27,7 @@ const DELETIONS_MAX: usize = 10_000;
 pub(crate) struct Retained {
     folder: PathBuf,
     state: Arc<Mutex<State>>,
+    saving: Arc<Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +48,7 @@ pub(crate) struct Entry {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Port {
     pub(crate) binding: Binding,
+    pub(crate) attached: Stamp,
     /// A container's Endpoint, which has no history.
     pub(crate) hosted: Option<Body>,
     identity: Option<String>,
@@ -62,6 +65,7 @@ impl Retained {
         Self {
             folder: folder.to_owned(),
             state: Arc::new(state.into()),
+            saving: Arc::default(),
         }
     }
 
@@ -118,6 +122,7 @@ impl Retained {
 
     /// Writes the file if anything has changed.
     pub(crate) fn save(&self) -> io::Result<()> {
+        let _saving = lock(&self.saving);
         let mut state = lock(&self.state);
         if !std::mem::take(&mut state.is_dirty) {
             return Ok(());
@@ -132,14 +137,22 @@ impl Retained {
         });
         let text = serde_json::to_vec(&state.domains)?;
         drop(state);
-        private_file::write(&self.folder, FILE, &text)
+        private_file::write(&self.folder, FILE, &text).inspect_err(|_| lock(&self.state).is_dirty = true)
+    }
+
+    /// A failure must not keep an endpoint from being deleted.
+    pub(crate) fn save_or_warn(&self) {
+        if let Err(error) = blocking(|| self.save()) {
+            tracing::warn!(%error, "cannot record the deleted endpoints for a rollback");
+        }
     }
 }
 
 impl Port {
-    pub(crate) fn new(binding: Binding, hosted: Option<Body>) -> Self {
+    pub(crate) fn new(binding: Binding, attached: Stamp, hosted: Option<Body>) -> Self {
         Self {
             identity: identity(&binding),
+            attached,
             binding,
             hosted,
         }
@@ -153,8 +166,16 @@ impl Port {
 
 fn identity(binding: &Binding) -> Option<String> {
     let number = match binding {
-        Binding::Interface { name } => nix::net::if_::if_nametoindex(name.as_str()).ok()?.into(),
-        Binding::Namespace { path, .. } => path.metadata().ok()?.ino(),
+        Binding::Interface { name } => nix::net::if_::if_nametoindex(name.as_str()).ok()?.to_string(),
+        Binding::Namespace { path, .. } => {
+            // The kernel reuses inode numbers at once. Times under /proc are not stable, but those paths have a process ID.
+            let created = if path.starts_with("/proc") {
+                0
+            } else {
+                path.symlink_metadata().ok()?.ctime_nsec()
+            };
+            format!("{}/{created}", path.metadata().ok()?.ino())
+        }
         Binding::Host => return Some(String::new()),
     };
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::{eventually, within};
 use fabric_tests::flow::{self, End};
 use fabric_tests::lab::{Lab, Underlay};
-use fabric_tests::netns::{command, run};
+use fabric_tests::netns::{Netns, command, run};
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{on, step};
 
@@ -86,6 +86,24 @@ fn lost_quorum() -> Result<()> {
     let survivors = Vec::from_iter(lab.hosts.iter().filter(|host| !lost.contains(host)));
     let (first, second, late) = (survivors[0], survivors[1], &lost[0]);
     let ends = [start_workload(lab, first, "a")?, start_workload(lab, second, "b")?];
+    let evacuated = start_workload(lab, late, "evacuated")?;
+    let restarted = Netns::make(lab.netns("restarted"))?;
+    let attach = |host, netns: &str, ifname| {
+        lab.json(
+            host,
+            &[
+                "endpoint",
+                "attach",
+                "red/evacuated",
+                "--netns",
+                netns,
+                "--ifname",
+                ifname,
+            ],
+        )
+    };
+    // Its counter would beat that of a first attachment.
+    attach(late, &evacuated.netns, "eth1")?;
     let recover = |host| follow(lab, host, "fabricctl cluster recover --yes", "");
     let rejoin = |host, token: &str| follow(lab, host, "fabricctl cluster recover --token TOKEN", token);
     is_refused(recover(first), "quorum")?;
@@ -131,6 +149,11 @@ fn lost_quorum() -> Result<()> {
         procedure.join().ok().context("it panicked")?
     })?;
 
+    contains(
+        &attach(second, &restarted.name, "eth0")?.to_string(),
+        &[&format!("{}/", evacuated.address)],
+    )?;
+
     // Two of the three anchors are a quorum of the former configuration.
     lost[..2].iter().try_for_each(|host| lab.sh(&["start", host]))?;
     for host in &lost[..2] {
@@ -147,7 +170,15 @@ fn lost_quorum() -> Result<()> {
     })?;
     ensure!(three_anchors(lab, second)?.contains(late));
     let returned = start_workload(lab, late, "d")?;
-    eventually("its traffic", || flow::tcp(&returned, &ends[0], 1000))
+    eventually("its traffic", || flow::tcp(&returned, &ends[0], 1000))?;
+    flow::tcp(
+        &End {
+            netns: restarted.name.clone(),
+            ..evacuated
+        },
+        &ends[0],
+        1000,
+    )
 }
 
 fn damaged_store() -> Result<()> {

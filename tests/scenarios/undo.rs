@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::cni::Plugin;
 use fabric_tests::deadline::{eventually, within};
 use fabric_tests::lab::Lab;
-use fabric_tests::netns::{output, run};
+use fabric_tests::netns::{Netns, output, run};
 use fabric_tests::sandbox::{contains, lacks};
 use fabric_tests::scenario::{on, step};
-use fabric_tests::tenant::{Tenant, object};
+use fabric_tests::tenant::{Object, Tenant, lan, object};
 
 use crate::recovery::GUIDE;
 
@@ -21,13 +21,15 @@ const GUESTS: usize = 10;
 pub(crate) fn main() -> ExitCode {
     let steps = vec![
         step("rollback_of_a_deleted_domain_reconnects_its_workloads", rollback),
+        step("rollback_reconnects_no_stranger", strangers),
+        step("departed_nodes_leave_their_addresses", departures),
         step("restore_keeps_allocated_addresses", restore),
     ];
     on("undo", make, steps)
 }
 
 fn make() -> Result<Lab> {
-    let lab = Lab::empty("undo", 2)?;
+    let lab = Lab::empty("undo", 3)?;
     let mut objects = vec![object("Network", "lan", "subnets: [10.1.0.0/28]")];
     // More than one batch.
     objects.extend((0..300).map(|number| object("Endpoint", &format!("vm-{number}"), "network: lan")));
@@ -91,7 +93,7 @@ fn rollback(lab: &Lab) -> Result<()> {
     // Another guest gets the name of a tap.
     output(&lab.netns("fab2"), "ip link delete tap1")?;
     output(&lab.netns("fab2"), "ip tuntap add tap1 mode tap")?;
-    lab.sh(&["stop", "fab2"])?;
+    lab.sh(&["kill", "fab2"])?;
     let roll_back = || -> Result<String> {
         let line = GUIDE
             .lines()
@@ -118,11 +120,92 @@ fn rollback(lab: &Lab) -> Result<()> {
     lacks(&attached, &["tap0", "tap1"])
 }
 
+fn lan_with(endpoints: &[&str]) -> Vec<Object> {
+    endpoints
+        .iter()
+        .map(|name| object("Endpoint", name, "network: lan"))
+        .chain([lan("")])
+        .collect()
+}
+
+fn strangers(lab: &Lab) -> Result<()> {
+    let names = ["kept", "replaced", "reused"];
+    let objects = lan_with(&names);
+    let tenant = Tenant::create(lab, "mall", "allow", &objects)?;
+    let start = |name: &str, netns: &str| -> Result<Netns> {
+        let netns = Netns::make(lab.netns(netns))?;
+        lab.ctl(
+            "fab2",
+            &["endpoint", "attach", &format!("mall/{name}"), "--netns", &netns.name],
+        )?;
+        Ok(netns)
+    };
+    let (kept, replaced, _reused) = (
+        start("kept", "kept")?,
+        start("replaced", "replaced")?,
+        start("reused", "reused")?,
+    );
+    let history = lab.json("fab1", &["history", "-d", "mall"])?;
+    let version = history["entries"][0]["version"].as_str().context("no version")?;
+    let has_port = |netns: &Netns| netns.ip("link show eth0").is_ok();
+    let is_retained = |texts: &[&str]| {
+        let file = lab.host_folder("fab2").join("data/retained.json");
+        eventually("the ports are retained", || {
+            contains(&std::fs::read_to_string(&file)?, texts)
+        })?;
+        lab.converged(&["fab1", "fab2"])
+    };
+    lab.ctl("fab2", &["delete", "domain", "mall", "--cascade"])?;
+    is_retained(&names)?;
+    Tenant::create(lab, "mall", "deny", &objects)?;
+    drop(replaced);
+    let (replaced, later) = (Netns::make(lab.netns("replaced"))?, start("reused", "later")?);
+    lab.ctl("fab2", &["delete", "endpoint", "mall/reused"])?;
+    is_retained(&[&later.name])?;
+    tenant.apply(&objects)?;
+    let done = lab.json("fab1", &["rollback", "-d", "mall", "--to", version])?;
+    contains(&done["warnings"].to_string(), &["mall/replaced", "mall/reused"])?;
+    ensure!(has_port(&kept) && !has_port(&replaced) && !has_port(&later), "{done}");
+    Ok(())
+}
+
+fn departures(lab: &Lab) -> Result<()> {
+    Tenant::create(lab, "farm", "allow", &lan_with(&["fab1", "fab3"]))?;
+    for host in ["fab1", "fab3"] {
+        lab.sh(&["attach", host, &format!("farm/{host}")])?;
+    }
+    lab.ctl("fab1", &["endpoint", "detach", "farm/fab1"])?;
+    lab.converged(&["fab1", "fab2", "fab3"])?;
+    let held = || -> Result<Vec<_>> {
+        let endpoints = Tenant { lab, domain: "farm" }.endpoints("fab2")?;
+        Ok(endpoints
+            .iter()
+            .map(|endpoint| endpoint["status"]["addresses"].clone())
+            .collect())
+    };
+    let before = held()?;
+    lab.sh(&["off", "fab3"])?;
+    lab.ctl("fab1", &["node", "remove", "fab3"])?;
+    lab.converged(&["fab1", "fab2"])?;
+    run(lab
+        .program("fab1", "fabric-node")
+        .args(["leave", "--config"])
+        .arg(lab.host_folder("fab1").join("config.toml")))?;
+    within(Duration::from_secs(90), "the addresses are kept", || {
+        ensure!(
+            lab.json("fab2", &["peers"])? == serde_json::json!([]) && held()? == before,
+            "{:?}",
+            held()?
+        );
+        Ok(())
+    })
+}
+
 fn restore(lab: &Lab) -> Result<()> {
     let (before, folder) = (addresses(lab, true)?, lab.host_folder("fab2"));
     let backup = folder.join("backup").display().to_string();
     lab.ctl("fab2", &["backup", &backup])?;
-    lab.hosts.iter().try_for_each(|host| lab.sh(&["stop", host]))?;
+    lab.sh(&["stop", "fab2"])?;
     for arguments in [&["reset", "--yes"][..], &["init", "--restore", &backup]] {
         run(lab
             .program("fab2", "fabric-node")

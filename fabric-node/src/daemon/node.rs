@@ -34,7 +34,7 @@ use crate::api::types::{
 use crate::cluster::{anchors, ca, recovery, upgrade, users};
 use crate::display::name_nodes;
 use crate::endpoint::local::LocalEndpoints;
-use crate::endpoint::{address_transfer, attach, detach};
+use crate::endpoint::{address_inheritance, address_transfer, attach, detach};
 use crate::function;
 use crate::gateway;
 use crate::metrics::{Scrape, WorkMetrics};
@@ -389,13 +389,20 @@ impl Backend for Node {
         if ask.disown {
             return anchors::remove_node(&self.views, node, ask).await;
         }
-        let mut names = self.views.node_names().into_iter();
+        let (mut names, mut claims, mut warnings) = (self.views.node_names().into_iter(), Vec::new(), Vec::new());
         if let Some((id, _)) = names.find(|(id, name)| [id.as_str(), name.as_str()].contains(&node)) {
             address_transfer::wait_until_independent_of(&self.views, id).await;
+            match id == self.views.membership.id() {
+                true => warnings = address_inheritance::hand_over(&self.endpoints).await,
+                false => claims = address_inheritance::claims(&self.endpoints, id),
+            }
         }
         // The removal must not invalidate a write that only etcd has.
         self.objects.etcd.catch_up().await?;
-        anchors::remove_node(&self.views, node, ask).await
+        let mut removed = anchors::remove_node(&self.views, node, ask).await?;
+        warnings.extend(address_inheritance::inherit(self.endpoints.clone(), claims).await);
+        removed.warnings.extend(warnings);
+        Ok(removed)
     }
 
     async fn drain(&self, author: &Author, node: &str, drained: bool) -> Result<NodeDrained, ApiError> {
@@ -406,7 +413,10 @@ impl Backend for Node {
     async fn leave(&self, author: &Author) -> Result<NodeRemoved, ApiError> {
         tracing::info!(%author, "leave the cluster");
         address_transfer::wait_until_independent_of(&self.views, self.views.membership.id()).await;
-        anchors::leave(&self.views).await
+        let warnings = address_inheritance::hand_over(&self.endpoints).await;
+        let mut removed = anchors::leave(&self.views).await?;
+        removed.warnings.extend(warnings);
+        Ok(removed)
     }
 
     async fn quarantine(&self) -> Result<Vec<Quarantined>, ApiError> {
@@ -429,7 +439,7 @@ impl Backend for Node {
 
     async fn recover(&self, author: &Author, request: Recover) -> Result<Recovered, ApiError> {
         tracing::info!(%author, ?request, "cluster recovery");
-        recovery::recover(&self.views, request).await
+        recovery::recover(&self.endpoints, request).await
     }
 
     fn users(&self) -> Vec<UserInfo> {

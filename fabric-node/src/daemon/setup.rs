@@ -14,14 +14,13 @@ use overlay::object::{Kind, Spec};
 use super::{Failure, LoadedConfig, host};
 use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
 use crate::encryption::key_file::KeyFile;
+use crate::endpoint::address_inheritance::CLAIMS_MAX;
 use crate::etcd_store::{self, RestoreError};
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::retained::Retained;
 use crate::{ctl, discovery};
 
-/// The first node holds all restored claims of a domain, and more would leave no room for its other facts.
-const RESTORED_CLAIMS_MAX: usize = 3000;
 /// The default cluster name.
 const DEFAULT_CLUSTER_NAME: &str = "fabric";
 
@@ -87,11 +86,11 @@ pub(super) async fn init(
 fn restore_addresses(backup: &Backup, data: &Path, out: &mut impl Write) -> io::Result<()> {
     let (retained, mut count) = (Retained::open(data), 0);
     for (domain, endpoints) in &backup.allocations {
-        for (name, addresses) in endpoints.iter().take(RESTORED_CLAIMS_MAX) {
+        for (name, addresses) in endpoints.iter().take(CLAIMS_MAX) {
             retained.update(domain, name.clone(), |entry| entry.addresses.clone_from(addresses));
             count += 1;
         }
-        for (name, addresses) in endpoints.iter().skip(RESTORED_CLAIMS_MAX) {
+        for (name, addresses) in endpoints.iter().skip(CLAIMS_MAX) {
             writeln!(
                 out,
                 "warning: {domain}/{name} keeps {addresses:?} only if you set its spec.addresses"

@@ -28,7 +28,7 @@ use crate::config::{Config, Etcd};
 use crate::context::Context;
 use crate::discovery;
 use crate::endpoint::local::LocalEndpoints;
-use crate::endpoint::{address_release, bound, precopy, reinstate};
+use crate::endpoint::{address_inheritance, address_release, bound, precopy, reinstate};
 use crate::etcd_store::EtcdStore;
 use crate::function::fetch;
 use crate::gateway;
@@ -416,8 +416,18 @@ fn handler(callee: Arc<OnceLock<Arc<Node>>>) -> CallHandler {
         Box::pin(async move {
             let node = node.as_deref().ok_or("the node is starting")?;
             let observe = |call: bytes::Bytes| async move { node.agent.answer(&call).await };
-            let reinstate = |domain, since| reinstate::after_rollback(node.endpoints.clone(), domain, since);
-            rpc::serve(&node.objects.context, &exports, &request, node, observe, reinstate).await
+            let endpoints = |call: rpc::EndpointCall| async move {
+                let local = node.endpoints.clone();
+                match call {
+                    rpc::EndpointCall::Reinstate(domain, since) => {
+                        reinstate::after_rollback(local, domain, since).await
+                    }
+                    rpc::EndpointCall::Inherit(from) => {
+                        address_inheritance::inherit(local, address_inheritance::claims(&node.endpoints, from)).await
+                    }
+                }
+            };
+            rpc::serve(&node.objects.context, &exports, &request, node, observe, endpoints).await
         })
     })
 }

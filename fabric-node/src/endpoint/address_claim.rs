@@ -308,7 +308,7 @@ fn publishes_claim(local: &LocalEndpoints, host: NodeId, scope: &Scope, endpoint
         .any(|claim| claim.address == address && claim.endpoint == endpoint.as_str())
 }
 
-fn claims_of(local: &LocalEndpoints, host: NodeId, scope: &Scope) -> Vec<AddressClaim> {
+pub(super) fn claims_of(local: &LocalEndpoints, host: NodeId, scope: &Scope) -> Vec<AddressClaim> {
     local.membership.read(|replica| {
         let facts = replica.facts_from(scope, host);
         let claims = facts.filter(|fact| FactKind::AddressClaim.matches(&fact.key));

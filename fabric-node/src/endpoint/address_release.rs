@@ -98,13 +98,7 @@ pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
         )
     };
     stop.run_until_cancelled(all).await;
-    save_retained(&local);
-}
-
-fn save_retained(local: &LocalEndpoints) {
-    if let Err(error) = blocking(|| local.retained.save()) {
-        tracing::warn!(%error, "cannot record the deleted endpoints for a rollback");
-    }
+    local.retained.save_or_warn();
 }
 
 async fn scan(local: &LocalEndpoints) {
@@ -126,7 +120,7 @@ async fn scan(local: &LocalEndpoints) {
             release.renew_witnesses(local, weak).await
         };
         let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(local));
-        save_retained(local);
+        local.retained.save_or_warn();
         if let Err(error) = addresses.and(tunnels) {
             tracing::warn!(%error, "unused addresses cannot be released yet");
         }
@@ -307,6 +301,7 @@ async fn withdraw(local: &LocalEndpoints, domain: &DomainName, mut keys: Vec<Str
             });
         }
     }
+    local.retained.save_or_warn();
     let facts = unused.iter().filter_map(|(_, fact)| fact.clone());
     let writes = Vec::from_iter(facts.map(|key| FactWrite { key, body: None }));
     if !writes.is_empty() {

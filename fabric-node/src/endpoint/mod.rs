@@ -1,6 +1,7 @@
 //! Attaches endpoints to this host, and claims and releases their IP addresses.
 
 mod address_claim;
+pub(crate) mod address_inheritance;
 pub(crate) mod address_recovery;
 pub(crate) mod address_release;
 pub(crate) mod address_transfer;

@@ -1,6 +1,7 @@
 //! Gives endpoints their former addresses and ports after a rollback or a restore.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
-use membership::record::Body;
+use membership::record::{Body, Key};
 use membership::service::{IntentWrite, Mark};
 use overlay::object::{Kind, Spec};
 use tokio::time::Instant;
@@ -46,9 +47,14 @@ pub(crate) async fn on_all_hosts(
             true => tokio::time::timeout(CALL_TIMEOUT, after_rollback(local.clone(), domain.clone(), since))
                 .await
                 .ok(),
-            false => rpc::reinstate(&local.membership, host, domain, since, CALL_TIMEOUT)
-                .await
-                .ok(),
+            false => rpc::endpoints(
+                &local.membership,
+                host,
+                rpc::EndpointCall::Reinstate(domain.clone(), since),
+                CALL_TIMEOUT,
+            )
+            .await
+            .ok(),
         }
     };
     let hosts = local.views.node_names();
@@ -67,9 +73,49 @@ pub(crate) async fn on_all_hosts(
 
 /// This host's part of [`on_all_hosts`]. It continues if the caller stops waiting.
 pub(crate) async fn after_rollback(local: Arc<LocalEndpoints>, domain: Label, since: Stamp) -> Vec<String> {
-    let entries = local.retained.matching(&domain, |entry| entry.deleted > Some(since));
+    let mut entries = local.retained.matching(&domain, |entry| entry.deleted > Some(since));
+    if entries.is_empty() {
+        return Vec::new();
+    }
+    // A port from after an earlier deletion belongs to another endpoint of the same name, possibly another tenant's.
+    let (deletions, mut warnings) = (first_deletions(&local, &domain, since).await, Vec::new());
+    entries.retain(|(name, entry)| {
+        let first = [Kind::Endpoint.key(name), Kind::Domain.key(&domain)]
+            .iter()
+            .filter_map(|key| deletions.get(key).copied())
+            .min();
+        let is_later = entry
+            .port
+            .as_ref()
+            .zip(first)
+            .is_some_and(|(port, deleted)| port.attached > deleted);
+        warnings.extend(is_later.then(|| {
+            format!(
+                "{} stays detached, because its name was used again after that time",
+                title(Kind::Endpoint, &domain, name)
+            )
+        }));
+        !is_later
+    });
     let task = tokio::spawn(async move { reinstate_all(&local, &domain, entries).await });
-    task.await.unwrap_or_else(|error| vec![error.to_string()])
+    warnings.extend(task.await.unwrap_or_else(|error| vec![error.to_string()]));
+    warnings
+}
+
+/// When each object was first deleted after `since`.
+pub(crate) async fn first_deletions(local: &LocalEndpoints, domain: &Label, since: Stamp) -> BTreeMap<Key, Stamp> {
+    let history = local
+        .membership
+        .history(&Scope::Domain(domain.clone()))
+        .await
+        .unwrap_or_default();
+    let versions = history.iter().map(|version| version.value());
+    let mut deletions = Vec::from_iter(versions.filter(|version| version.body.is_none() && version.stamp > since));
+    deletions.sort_by_key(|version| Reverse(version.stamp));
+    deletions
+        .into_iter()
+        .map(|version| (version.key.clone(), version.stamp))
+        .collect()
 }
 
 /// Claims the addresses of a restored backup. Each claim moves to the host on which its endpoint is attached.

@@ -76,8 +76,10 @@ pub(crate) async fn rollback(
     if dry_run {
         return Ok(done);
     }
-    // A rollback without changes completes an earlier one.
-    let reinstates = done.objects.is_empty() || done.objects.iter().any(|object| object.action == Written::Created);
+    let deletions = reinstate::first_deletions(endpoints, domain, changes.at).await;
+    let reinstates = deletions
+        .keys()
+        .any(|key| matches!(Kind::of_key(key), Some((Kind::Endpoint, _))));
     let (author, mut marks) = (store.views.author(author), Vec::new());
     for batch in batches(&store.views.catalogue([domain]), domain, &changes.changes) {
         marks.push(write((store, &writer), &author, domain, batch, &changes.changes).await?);

@@ -17,7 +17,7 @@ use super::inputs::Basis;
 use super::local_ids::LocalIds;
 use super::quarantine::{Attempt, Panicked};
 use super::withdraw::{LocalFacts, OutdatedFact};
-use crate::retained::{Entry, Port};
+use crate::retained::Entry;
 
 /// Timeout for applying one domain to the datapath.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -250,11 +250,11 @@ impl Pass<'_> {
             outdated.retain(|fact| own.is_still_outdated(fact));
             Vec::from_iter(outdated.iter().filter_map(|fact| own.deleted_port(fact)))
         });
-        for (name, binding, hosted) in ports {
+        for (name, port) in ports {
             let retained = Entry {
                 deleted: Some(membership.stamp()),
                 addresses: Vec::new(),
-                port: Some(Port::new(binding, hosted)),
+                port: Some(port),
             };
             self.host.retained.update(domain, name, |entry| *entry = retained);
         }
@@ -265,6 +265,7 @@ impl Pass<'_> {
         for (write, _) in &writes {
             tracing::info!(%domain, endpoint = %write.key.name, "attached elsewhere, deleted or detached: withdrawing the local attachment");
         }
+        self.host.retained.save_or_warn();
         let written = membership.replace_facts(scope, writes).await;
         written.map(drop).map_err(|error| error.to_string())
     }

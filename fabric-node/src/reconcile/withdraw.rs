@@ -9,11 +9,13 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::{Body, Fact, Key};
 use membership::replica::{Replica, hosted};
 use membership::service::FactWrite;
-use overlay::fact::{Attachment, Binding, Content, Detachment, FactKind};
+use overlay::fact::{Attachment, Content, Detachment, FactKind};
 use overlay::name::EndpointName;
 use overlay::object::Kind;
 use overlay::view::workload::{Learned, Standby};
 use overlay::view::{View, precedence};
+
+use crate::retained::Port;
 
 /// One of this host's facts about an endpoint that must be replaced or withdrawn.
 #[derive(Debug)]
@@ -127,16 +129,22 @@ impl LocalFacts<'_> {
         !fact.deleted || self.is_deleted(&fact.write.key.name)
     }
 
-    /// If the fact is a deleted endpoint's attachment: the endpoint, its binding, and its spec if this host hosts it.
-    pub(crate) fn deleted_port(&self, fact: &OutdatedFact) -> Option<(Label, Binding, Option<Body>)> {
+    /// The endpoint and its port, if the fact is a deleted endpoint's attachment.
+    pub(crate) fn deleted_port(&self, fact: &OutdatedFact) -> Option<(Label, Port)> {
         let key = Some(&fact.write.key).filter(|key| fact.deleted && FactKind::Attachment.matches(key))?;
-        let attachment = Attachment::decode(self.replica.fact(self.scope, self.here, key)?.body.as_ref()?).ok()?;
-        let name = key.name.parse().ok()?;
+        let published = self.replica.fact(self.scope, self.here, key)?;
+        let (name, attachment) = (
+            key.name.parse().ok()?,
+            Attachment::decode(published.body.as_ref()?).ok()?,
+        );
         let hosted = self.replica.hosted(self.scope, &Kind::Endpoint.key(&name));
         Some((
             name,
-            attachment.binding,
-            hosted.and_then(|object| object.visible().body.clone()),
+            Port::new(
+                attachment.binding,
+                published.stamp,
+                hosted.and_then(|object| object.visible().body.clone()),
+            ),
         ))
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use datapath::{EvpnStatus, InboundConnection, StepReport};
-use membership::hlc::Stamp;
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
 use overlay::function::Digest;
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 use super::pages::Exports;
 use super::server;
 use super::transfer::Transferable;
-use super::wire::{self, Health, Request, Response, WireError};
+use super::wire::{self, EndpointCall, Health, Request, Response, WireError};
 use crate::api::reports::{BgpReport, Report};
 use crate::context::Context;
 
@@ -161,14 +160,13 @@ pub(crate) async fn health(membership: &Membership, host: NodeId, timeout: Durat
     )?)
 }
 
-pub(crate) async fn reinstate(
+pub(crate) async fn endpoints(
     membership: &Membership,
     host: NodeId,
-    domain: &Label,
-    since: Stamp,
+    call: EndpointCall,
     timeout: Duration,
 ) -> Result<Vec<String>, RpcError> {
-    let request = wire::encode(&Request::Reinstate(domain.clone(), since))?;
+    let request = wire::encode(&Request::Endpoints(call))?;
     Ok(wire::decode(&membership.call(host, request, timeout).await?)?)
 }
 

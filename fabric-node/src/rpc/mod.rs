@@ -7,11 +7,12 @@ mod server;
 mod transfer;
 mod wire;
 
-pub(crate) use self::client::{Client, health, observe, reinstate};
+pub(crate) use self::client::{Client, endpoints, health, observe};
 pub(crate) use self::confirm::confirm;
 pub(crate) use self::pages::Exports;
 pub(crate) use self::server::serve;
 pub(crate) use self::transfer::{Addresses, ConnectionFilter, Transferable};
+pub(crate) use self::wire::EndpointCall;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::wire::fuzz_decode;
 #[cfg(test)]

@@ -5,13 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use datapath::{Datapath, Exporter};
 use ipnet::IpNet;
-use membership::hlc::Stamp;
-use membership::id::Label;
 use tokio::time::Instant;
 
 use super::pages::Exports;
 use super::transfer::{Addresses, ConnectionFilter, Transferable};
-use super::wire::{self, Health, Request, Response};
+use super::wire::{self, EndpointCall, Health, Request, Response};
 use crate::api::backend::Backend;
 use crate::api::types::error::ApiError;
 use crate::context::Context;
@@ -27,13 +25,11 @@ pub(crate) async fn serve<Reply: Future<Output = Result<Bytes, String>>, Warning
     request: &[u8],
     daemon: &dyn Backend,
     observe: impl FnOnce(Bytes) -> Reply,
-    reinstate: impl FnOnce(Label, Stamp) -> Warnings,
+    endpoints: impl FnOnce(EndpointCall) -> Warnings,
 ) -> Result<Bytes, String> {
     match wire::decode(request).map_err(|error| error.to_string())? {
         Request::Observe(call) => observe(call).await,
-        Request::Reinstate(domain, since) => {
-            wire::encode(&reinstate(domain, since).await).map_err(|error| error.to_string())
-        }
+        Request::Endpoints(call) => wire::encode(&endpoints(call).await).map_err(|error| error.to_string()),
         Request::Health => {
             let status = daemon.status().await.map_err(|error| error.to_string())?;
             let endpoints = status.domains.iter().map(|domain| domain.here).sum();
@@ -109,7 +105,7 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
         }
         Request::Closed(blocks) => closed(blocks, None).await?,
         Request::ClosedAfter(blocks, after) => closed(blocks, Some(after)).await?,
-        Request::Observe(_) | Request::Health | Request::Reinstate(..) => {
+        Request::Observe(_) | Request::Health | Request::Endpoints(_) => {
             return Err(ApiError::internal("this call has its own handler"));
         }
         Request::Gateways => Response::Gateways(gateways::reports(reconcile)),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use datapath::{EvpnStatus, InboundConnection, StepReport};
 use ipnet::IpNet;
 use membership::hlc::Stamp;
-use membership::id::Label;
+use membership::id::{Label, NodeId};
 use membership::service::Mark;
 use overlay::forwarding::TrackedConnection;
 use overlay::forwarding::chain::TrackedStep;
@@ -85,8 +85,16 @@ pub(crate) enum Request {
     },
     /// Its answer is a [`Health`].
     Health,
-    /// Brings back the addresses and ports of the endpoints deleted after a time. Its answer is a list of warnings.
+    /// Its answer is a list of warnings.
+    Endpoints(EndpointCall),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum EndpointCall {
+    /// Brings back the addresses and ports of the endpoints deleted after a time.
     Reinstate(Label, Stamp),
+    /// Takes over the address claims of a node that leaves.
+    Inherit(NodeId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -155,7 +155,7 @@ pub(crate) fn rolled_back(done: &RolledBack) -> String {
         ..
     } = done;
     if objects.is_empty() {
-        return format!("Domain {domain} is as it was at {to}; nothing to do.\n");
+        return format!("Domain {domain} is as it was at {to}; no object needs a change.\n");
     }
     let would = if *dry_run { " would be" } else { "" };
     let line = |object: &fabric_client::types::changes::RolledBackObject| {
