@@ -22,7 +22,8 @@ pub enum NodeCommand {
   fabricctl node remove --disown h4    # the node was compromised
 
 Run this on an anchor, over the unix socket. It needs a quorum of the anchors. The node is disconnected immediately, its
-attachments and addresses are released, and its ID cannot be reused. Its writes that never reached a quorum are discarded.
+endpoints are detached and keep their addresses, and its ID cannot be reused.
+Its writes that never reached a quorum are discarded.
 If the host still works, use `fabric-node leave` there instead; `fabric-node reset` erases its state.")]
     Remove {
         /// Name or ID of the node
