@@ -95,7 +95,7 @@ fn invalid_usage_exits_with_2() {
         "fabricctl token create --uses 0",
         "fabricctl token create --ttl soon",
         "fabricctl user create",
-        "fabricctl user create Alice --out a.pem",
+        "fabricctl user create al/ice --out a.pem",
         "fabricctl status --api https://h1/v1",
     ] {
         assert_eq!(parse(line).expect_err(line).exit_code(), 2, "{line}");
