@@ -183,7 +183,7 @@ fn departures(lab: &Lab) -> Result<()> {
             .map(|endpoint| endpoint["status"]["addresses"].clone())
             .collect())
     };
-    let before = held()?;
+    let (before, running) = (held()?, addresses(lab, true)?);
     lab.sh(&["off", "fab3"])?;
     lab.ctl("fab1", &["node", "remove", "fab3"])?;
     lab.converged(&["fab1", "fab2"])?;
@@ -191,12 +191,16 @@ fn departures(lab: &Lab) -> Result<()> {
         .program("fab1", "fabric-node")
         .args(["leave", "--config"])
         .arg(lab.host_folder("fab1").join("config.toml")))?;
+    eventually("fab2 is alone", || {
+        ensure!(lab.json("fab2", &["peers"])? == serde_json::json!([]));
+        Ok(())
+    })?;
+    ensure!(
+        addresses(lab, true)? == running,
+        "fab2's own workloads have lost addresses"
+    );
     within(Duration::from_secs(90), "the addresses are kept", || {
-        ensure!(
-            lab.json("fab2", &["peers"])? == serde_json::json!([]) && held()? == before,
-            "{:?}",
-            held()?
-        );
+        ensure!(held()? == before, "{:?}", held()?);
         Ok(())
     })
 }

@@ -13,7 +13,7 @@ use membership::id::{NodeId, Scope};
 use membership::record::Fact;
 use membership::service::FactWrite;
 use overlay::address::claim_key;
-use overlay::fact::{AddressClaim, Content as _};
+use overlay::fact::{AddressClaim, Content as _, FactKind};
 use overlay::name::DomainName;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -118,7 +118,7 @@ pub(super) fn claimant(fact: &Fact) -> Option<String> {
     Some(AddressClaim::decode(fact.body.as_ref()?).ok()?.endpoint)
 }
 
-/// Waits, for a limited time, until no workload on another host depends on a claim of `node`.
+/// Waits, for a limited time, until no workload on another host depends on a claim or a signature of `node`.
 pub(crate) async fn wait_until_independent_of(views: &ViewReader, node: NodeId) {
     let has_facts = |domain: &DomainName| {
         let scope = Scope::Domain(domain.clone());
@@ -126,12 +126,29 @@ pub(crate) async fn wait_until_independent_of(views: &ViewReader, node: NodeId) 
     };
     let (mut domains, deadline) = (views.domains(), Instant::now() + REMOVAL_TIMEOUT);
     while views.membership.upgrade().agreed >= SINCE && Instant::now() < deadline {
-        domains.retain(|it| has_facts(it) && has_dependants(views, it, node));
+        domains.retain(|domain| {
+            has_facts(domain) && has_dependants(views, domain, node) || is_sole_witness(views, domain, node)
+        });
         if domains.is_empty() {
             return;
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Whether another host's claim has no other signature yet, as just after the second anchor was added.
+fn is_sole_witness(views: &ViewReader, domain: &DomainName, node: NodeId) -> bool {
+    let anchors = views.membership.cluster().anchors.clone();
+    let was_alone = anchors.nodes != [node] && anchors.earlier.iter().any(|list| list.nodes == [node]);
+    was_alone
+        && views.membership.read(|replica| {
+            let scope = Scope::Domain(domain.clone());
+            let facts = replica
+                .facts(&scope)
+                .filter(|fact| fact.origin != node && FactKind::AddressClaim.matches(&fact.key));
+            let mut claims = facts.filter_map(|fact| AddressClaim::decode(fact.body.as_ref()?).ok());
+            claims.any(|published| published.claim.witnesses.iter().all(|witness| witness.anchor == node))
+        })
 }
 
 fn has_dependants(views: &ViewReader, domain: &DomainName, node: NodeId) -> bool {

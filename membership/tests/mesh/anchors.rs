@@ -70,7 +70,7 @@ fn is_valid_proof(peer: &Membership, claim: &Claim) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn firm_claim_survives_removal_of_its_first_anchor() {
+async fn firm_claim_survives_removal_of_all_but_one_anchor() {
     let (_one, a) = Host::start_first("one").await;
     let (_two, b) = Host::join("two", &a).await;
     wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
@@ -89,6 +89,9 @@ async fn firm_claim_survives_removal_of_its_first_anchor() {
     for peer in [&b, &c] {
         assert!(is_valid_proof(peer, &firm) && !is_valid_proof(peer, &early));
     }
+    let of_two = claim_until_firm(&b, "10.0.0.2").await;
+    b.remove_node("three").await.unwrap();
+    assert!(is_valid_proof(&b, &firm) && is_valid_proof(&b, &of_two) && !is_valid_proof(&b, &early));
 }
 
 /// Claims a key and asserts success. The claim may wait for a new anchor's ledger handover.

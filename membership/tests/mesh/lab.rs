@@ -107,6 +107,12 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     assert!(met.await.is_ok(), "timed out: {what}");
 }
 
+/// Frees a key of [`red`]. Like the daemon, it repeats a request that an anchor has not answered.
+pub(crate) async fn free(peer: &Membership, key: &str) {
+    let freed = tokio::time::timeout(DEADLINE, async { while !peer.free(&red(), key).await.unwrap() {} });
+    assert!(freed.await.is_ok(), "timed out: {key} is freed");
+}
+
 /// Waits until the peer lists exactly these other members, with this liveness.
 pub(crate) async fn wait_for_liveness(peer: &Membership, wanted: &[(&Membership, Liveness)]) {
     let mut wanted: Vec<_> = wanted.iter().map(|(other, liveness)| (other.id(), *liveness)).collect();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::lab::{DEADLINE, Host, body, counter, label, red, until, visible_body, write, write_fact};
+use crate::lab::{DEADLINE, Host, body, counter, free, label, red, until, visible_body, write, write_fact};
 use membership::claim::ClaimError;
 use membership::hlc::Stamp;
 use membership::record::Key;
@@ -90,10 +90,10 @@ async fn restored_disk_does_not_free_reclaimed_key() {
 
     // After the backup, b frees and reclaims one key, and frees the other for a to claim.
     let b = restart_on_same_port(&two).await;
-    assert!(b.free(&scope, key).await.unwrap());
+    free(&b, key).await;
     b.claim(scope.clone(), key).await.unwrap();
     b.begin_release(&scope, other).await.unwrap();
-    assert!(b.free(&scope, other).await.unwrap());
+    free(&b, other).await;
     a.claim(scope.clone(), other).await.unwrap();
     let late = write_fact(&b, "late", "2").await;
     until("the fact replicates", || a.holds(&late)).await;

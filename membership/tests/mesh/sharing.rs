@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::lab::{
-    DEADLINE, Host, body, counter, label, red, until, visible_body, wait_for_liveness, write, write_fact,
+    DEADLINE, Host, body, counter, free, label, red, until, visible_body, wait_for_liveness, write, write_fact,
 };
 use futures::future::join_all;
 use membership::claim::ClaimError;
@@ -121,7 +121,7 @@ async fn released_key_is_unclaimable_until_all_anchors_free_it() {
     wait_for_liveness(&b, &[(&a, Liveness::Live)]).await;
     assert_eq!(b.keys_being_released().await.unwrap().len(), 2);
     for key in [key, "10.0.0.2"] {
-        assert!(b.free(&scope, key).await.unwrap());
+        free(&b, key).await;
         assert!(
             a.free(&scope, key).await.unwrap(),
             "a frees its own failed claim the same way"

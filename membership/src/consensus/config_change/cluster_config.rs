@@ -261,17 +261,14 @@ impl ClusterConfig {
     pub fn cluster(&self) -> Cluster {
         let mut lists = self.lists.iter().rev();
         let current = lists.next();
-        let trusted = |nodes: &[NodeId]| {
-            nodes
-                .iter()
-                .copied()
-                .filter(|id| !self.is_removed_for_good(*id))
-                .collect()
-        };
-        let earlier = lists.map(|list| PreviousAnchors {
-            version: list.version,
-            majority: list.nodes.len() / 2 + 1,
-            nodes: trusted(&list.nodes),
+        let earlier = lists.map(|list| {
+            let nodes = Vec::from_iter(list.nodes.iter().copied().filter(|id| !self.is_removed_for_good(*id)));
+            PreviousAnchors {
+                version: list.version,
+                // If less than a quorum remains, all who remain must have signed. Two claims cannot both have that.
+                majority: nodes.len().clamp(1, list.nodes.len() / 2 + 1),
+                nodes,
+            }
         });
         Cluster {
             id: self.id,
