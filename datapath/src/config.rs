@@ -1,9 +1,10 @@
 //! The settings of a datapath.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-use membership::id::NodeId;
+use membership::id::{Label, NodeId};
 
 /// The configuration of a host's datapath.
 #[derive(Debug, Clone)]
@@ -25,4 +26,6 @@ pub struct Config {
     pub strict_vxlan: bool,
     /// The number of established connections that conntrack holds.
     pub connections: u32,
+    /// The interface of each physical network that provider networks may name.
+    pub providers: BTreeMap<Label, String>,
 }

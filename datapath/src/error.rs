@@ -102,8 +102,8 @@ pub enum Error {
     /// A worker thread in another network namespace ended without a result.
     #[error("a thread for work in the network namespace {0} ended early")]
     Thread(PathBuf),
-    /// `nft` is missing, or has refused the host port's rules.
-    #[error("cannot run `nft` of the package nftables, which the host port needs")]
+    /// `nft` is missing, or has refused Fabric's rules.
+    #[error("cannot run `nft` of the package nftables")]
     Nftables(#[source] io::Error),
 }
 

@@ -23,6 +23,8 @@ spec:
   #encapsulation: vxlan
   # none, preferred or required: WireGuard between hosts; see deploy/guide/encryption.md. Not with geneve. Needs cluster version 7.
   #encryption: none
+  # The DSCP of the tunnels: inherit, 0 to 63, or a class such as EF. Needs cluster version 8.
+  #dscp: 0
   # The keys whose function packages the domain may run.
   #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
 
@@ -59,8 +61,12 @@ spec:
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
-  # Machines behind switches; see deploy/guide/evpn.md. Needs `vni` and cluster version 7. `labels` is optional.
+  # Machines behind switches; see deploy/guide/evpn.md. Needs `vni` and cluster version 7. `labels` is optional, and so is
+  # `dhcpServers`, which needs version 8.
   #evpn: { vteps: [192.0.2.200/29], accept: [10.0.0.200/29], labels: { zone: metal } }
+
+  # One of the site's VLANs in place of tunnels and a Router; see deploy/guide/vlans.md. Needs cluster version 8. Only `name` is required.
+  #provider: { name: physnet1, vlan: 120, gateways: [10.0.0.1], labels: { zone: lan } }
 
   # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70, or minus 150 in an encrypted domain.
   #mtu: 1430
@@ -99,7 +105,11 @@ spec:
 
   # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md. Needs cluster version 7.
   # With `host: true` in place of the other two, it is that node's host port.
+  # With `interface` alone, which needs version 8, it is attached on whichever allowed host has the interface.
   #binding: { node: host-1, interface: tap0, standbyNode: host-2 }
+
+  # Makes it a subport, reached by tag through another endpoint's interface; see deploy/guide/vlans.md. Needs cluster version 8.
+  #trunk: { parent: fw-1, vlan: 20 }
 
   # For the network's metadata service. Each key is optional. Needs cluster version 7.
   #metadata: { sshKeys: ["ssh-ed25519 AAAAC3Nza ann@laptop"], userData: "#cloud-config\n", proxyHeaders: { X-Instance-ID: i-1 } }
@@ -212,6 +222,8 @@ spec:
   # Up to 8, in order of preference.
   nodes: [fab1, fab2]
   interface: ext0
+  # The VLAN on that interface. Needs cluster version 8.
+  #vlan: 30
   nextHops: [203.0.113.1]
   # `bgp: {}` replaces interface and nextHops, and makes all nodes active; see deploy/guide/bgp.md. Needs cluster version 7.
   snatAddresses: [203.0.113.10]

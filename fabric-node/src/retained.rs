@@ -177,6 +177,7 @@ fn identity(binding: &Binding) -> Option<String> {
             format!("{}/{created}", path.metadata().ok()?.ino())
         }
         Binding::Host => return Some(String::new()),
+        Binding::Subport { .. } => return None,
     };
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(format!("{}/{number}", boot.trim()))

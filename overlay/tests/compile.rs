@@ -111,6 +111,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         edge,
         chains,
         connection_quota: _,
+        dscp: _,
         encryption: _,
     } = forwarding;
     let networks = networks.iter().map(|(name, s)| {
@@ -129,6 +130,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         let binding = match &port.binding {
             Binding::Interface { name } => format!("interface {name}"),
             Binding::Namespace { path, interface } => format!("namespace {}, {interface}", path.display()),
+            Binding::Subport { trunk, .. } => format!("{trunk:?}"),
             Binding::Host => "host port".to_owned(),
         };
         let addresses = list(
@@ -214,6 +216,7 @@ fn show_place(place: Location) -> String {
         Location::Here => "here".to_owned(),
         Location::Host(node) => host_name(node),
         Location::External(vtep) => vtep.to_string(),
+        Location::Unknown => "unknown".into(),
     }
 }
 

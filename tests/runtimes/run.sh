@@ -111,9 +111,8 @@ netavark_setup_and_teardown() {
     "$PLUGIN" create >"$work/network" <<<'{ "name": "shop", "id": "0123456789ab", "driver": "fabric", "internal": false,
         "ipv6_enabled": false, "dns_enabled": false, "options": { "domain": "shop", "network": "front" } }'
     ip netns add box
-    refused '[Pp]ort' netavark setup \
+    succeeds netavark setup \
         '.port_mappings = [{ container_port: 80, host_ip: "", host_port: 8080, protocol: "tcp", range: 1 }]'
-    succeeds netavark setup
     printed "\"dns_search_domains\":\[\"shop.internal\"\].*\"$RESOLVER\".*$MAC.*$FIXED/24"
     reachable "$FIXED"
     soon resolves db "$FIXED"

@@ -169,6 +169,8 @@ reasons! {
     NoEncryption = 72, "no_encryption";
     /// A clear tunnel packet for a domain that requires encryption.
     NotEncrypted = 73, "not_encrypted";
+    /// The interface of a provider network is missing, or `[providers]` does not name it.
+    NoProvider = 74, "no_provider";
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ pub mod seal;
 pub mod slot;
 pub mod step;
 pub mod table;
+pub mod vlan;
 
 pub use drop::Reason;
 pub use limit::*;

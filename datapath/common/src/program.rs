@@ -52,6 +52,14 @@ pub const SLOT_MEGAFLOW: u32 = 23;
 /// Hook: packets that an external interface sends. Releases up to 0.2 leave only this slot of `PROGRAMS` and slot 30
 /// unused.
 pub const SLOT_TO_OUTSIDE: u32 = 24;
+/// The fast path of frames from a provider network.
+pub const SLOT_FROM_PROVIDER: u32 = 25;
+/// Pipeline stage: parsing and identification of such a frame's sender.
+pub const SLOT_PROVIDER: u32 = 26;
+/// Adds and removes the tags of trunks and VLAN veths.
+pub const SLOT_TRUNK: u32 = 27;
+/// Fragments a routed IPv4 packet.
+pub const SLOT_FRAGMENT: u32 = 28;
 /// Alias of [`SLOT_CHAIN`].
 pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
 /// Alias of [`SLOT_CHAIN`].
@@ -99,7 +107,7 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
 }
 
 /// The program of each slot that is in use.
-pub const SLOT_PROGRAMS: [(u32, &str); 25] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 29] = [
     (SLOT_ROUTER, "router"),
     (SLOT_REJECT, "reject"),
     (SLOT_FLOOD, "flood"),
@@ -118,6 +126,10 @@ pub const SLOT_PROGRAMS: [(u32, &str); 25] = [
     (SLOT_SLOW_ENDPOINT, "egress"),
     (SLOT_SLOW_UNDERLAY, "vtep"),
     (SLOT_MEGAFLOW, "megaflow"),
+    (SLOT_FRAGMENT, "fragment"),
+    (SLOT_TRUNK, "trunk"),
+    (SLOT_PROVIDER, "provider"),
+    (SLOT_FROM_PROVIDER, "from_provider"),
     (SLOT_FROM_ENDPOINT, "from_endpoint"),
     (SLOT_TO_ENDPOINT, "to_endpoint"),
     (SLOT_FROM_UNDERLAY, "from_underlay"),

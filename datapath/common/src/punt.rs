@@ -87,6 +87,8 @@ pub const KIND_HELD: u32 = KIND_DHCP + 7;
 pub const KIND_REJECT: u32 = KIND_DHCP + 8;
 /// `PuntHeader::kind`: a segment to the metadata service.
 pub const KIND_METADATA: u32 = KIND_DHCP + 9;
+/// `PuntHeader::kind`: a copy of a DHCP reply to the endpoint, from a server on its provider network.
+pub const KIND_LEASE: u32 = KIND_DHCP + 10;
 /// See [`KIND_REJECT`].
 pub const REJECT_BYTES: usize = 256;
 /// The lowest source port of health checks.

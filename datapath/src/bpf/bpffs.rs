@@ -104,6 +104,11 @@ impl Pins {
         self.node.join("hurry")
     }
 
+    /// Has a folder for each interface that this node has made promiscuous.
+    pub(crate) fn promiscuous(&self) -> PathBuf {
+        self.node().join("promiscuous")
+    }
+
     pub(crate) fn qdiscs(&self) -> PathBuf {
         self.node.join("qdiscs")
     }

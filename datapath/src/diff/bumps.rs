@@ -71,6 +71,7 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
     };
     match key {
         Key::Port(ifindex) => slots.extend(tables.ports.get(ifindex).map(|port| port.slot)),
+        Key::Station(key) if key.mac == EXTERNAL_OWNER => _ = slots.insert(slot_of(key.vni, key.mac)),
         Key::Station(key) => slots.extend(tables.stations.get(key).map(|station| station.slot)),
         Key::Neighbour(key) => {
             let owner = tables.neighbours.get(key).map(|owner| owner.mac);
@@ -92,6 +93,8 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         // A cached flow holds only the tunnel's ID, and a change of ID also changes FDB entries. The remote VTEP is
         // checked for every packet.
         Key::Peer(_) | Key::Vtep(_) => {}
+        // They are read for every packet.
+        Key::Vlan(_) | Key::VlanExit(_) => {}
         // They take effect through a change of the domain or of an FDB entry.
         Key::Groups(_) | Key::Rule(_) | Key::RulePrefix(_) => {}
         // BUM frames are never cached.

@@ -24,6 +24,7 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
     }
     tables!(backends Backend, services Service, port_owners PortOwner, port_blocks PortBlock);
     tables!(search_hosts SearchHost, host_shares HostShare, learned_routes LearnedRoute);
+    tables!(vlan_exits VlanExit, vlans Vlan);
     // Cached flows do not depend on the tables above.
     let uncached = operations.len();
     tables!(host_routes HostRoute, gateways Gateway, externals External, floating Floating);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use datapath_common::StationKey;
+use datapath_common::{HERE, StationKey};
 use overlay::forwarding::{Change, FdbEntry, Forwarding, Location};
 use overlay::name::{EndpointName, Mac, Vni};
 
@@ -123,6 +123,20 @@ impl Snapshot {
 }
 
 impl Plan {
+    /// The FDB entries that become local, or get another interface.
+    pub(crate) fn arrivals(&self) -> impl Iterator<Item = StationKey> {
+        let local = self.after.stations.iter().filter(|(_, station)| station.peer == HERE);
+        local
+            .filter(|(key, new)| {
+                self.before
+                    .tables
+                    .stations
+                    .get(key)
+                    .is_none_or(|old| old.ifindex != new.ifindex)
+            })
+            .map(|(key, _)| *key)
+    }
+
     /// Whether it takes an address from an FDB entry outside the change. Only a full update can settle the owner.
     pub(crate) fn takes_foreign_address(&self, installed: &Tables) -> bool {
         let mut owners = self.operations.iter().filter_map(|operation| match operation {

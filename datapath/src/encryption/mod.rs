@@ -19,6 +19,7 @@ mod device;
 mod kernel;
 pub(crate) mod namespace;
 mod plan;
+pub(crate) mod source;
 mod userspace;
 
 use std::collections::{BTreeMap, BTreeSet};

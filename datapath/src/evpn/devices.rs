@@ -13,8 +13,9 @@ use crate::sys::devices::{bridge, create_tap};
 use crate::sys::links::{ALIAS, is_ours, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
 
-/// Fabric's own device has the real port. Nothing is sent to this one.
-const UDP_PORT: u16 = 7794;
+/// Fabric's own device has the real port. Nothing is sent to this one. The kernel offers it to NICs last, because it is in the
+/// last hash bucket, so it cannot take their only offload slot.
+const UDP_PORT: u16 = 7985;
 const BRIDGE_MAC: [u8; 6] = [0x02, 0x66, 0x61, 0x62, 0x00, 0x4e];
 /// The names of the bridge, the VXLAN device and the tap begin with these, and end with the VNI.
 const PREFIXES: [&str; 3] = ["fabeb", "fabev", "fabep"];

@@ -115,7 +115,8 @@ impl Shadow {
         let mut result = Ok(());
         for entry in macs.into_iter().chain(neighbours) {
             if !installed.contains(entry) {
-                if let Some(since) = self.written.get_mut(entry) {
+                let is_overwritten = heard.machines.contains_key(&entry.mac) || heard::claim(&heard, entry).is_some();
+                if let Some(since) = self.written.get_mut(entry).filter(|_| is_overwritten) {
                     if let Some(claim) = heard::claim(&heard, entry).filter(|(_, vtep)| !is_host(*vtep)) {
                         (self.status.claim, self.last_claim) = (Some(claim), now);
                     }

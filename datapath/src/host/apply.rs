@@ -119,5 +119,6 @@ fn nothing(domain: &DomainName) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        dscp: None,
     }
 }

@@ -15,6 +15,7 @@ use super::reader::Reader;
 use super::refresh::Refresh;
 use super::reservations::Reservations;
 use super::upgrade::Upgrade;
+use super::vlans::Vlans;
 use crate::bpf::attach::Stubs;
 use crate::bpf::bpffs::{self, Pins};
 use crate::bpf::expedited_rcu::ExpeditedRcu;
@@ -28,11 +29,13 @@ use crate::config::Config;
 use crate::diff::diff;
 use crate::diff::plan::Stations;
 use crate::encryption::EncryptedTunnels;
+use crate::encryption::source::SourceRule;
 use crate::error::Error;
 use crate::function::Functions;
 use crate::function::steps::Steps;
 use crate::lower::LocalVtep;
 use crate::monitor::poll::Monitors;
+use crate::port::provider::Providers;
 use crate::port::setup::Ports;
 use crate::sys::events::ALL;
 use crate::sys::links::{is_unfinished, owner_of};
@@ -56,6 +59,8 @@ pub struct Datapath {
     pub(crate) ports: Ports,
     pub(crate) edges: Edges,
     pub(crate) bgp: Bgp,
+    pub(super) vlans: Vlans,
+    pub(super) wireguard_source: SourceRule,
     pub(crate) shadows: Shadows,
     /// The local FDB entries of each domain whose last update succeeded, for incremental updates.
     pub(crate) local_stations: BTreeMap<DomainName, Stations>,
@@ -113,9 +118,14 @@ impl Datapath {
             state: MapState::read(maps)?,
             upgrade,
             functions: Functions::default(),
-            ports: Ports::default(),
+            ports: Ports {
+                providers: Providers(config.providers),
+                ..Ports::default()
+            },
             edges: Edges::default(),
             bgp: Bgp::default(),
+            vlans: Vlans::default(),
+            wireguard_source: SourceRule::default(),
             shadows: Shadows::default(),
             local_stations: BTreeMap::new(),
             netlink: Netlink::connect()?,
@@ -237,6 +247,7 @@ mod tests {
         sendable(|datapath, wanted| datapath.remove(&wanted.domain));
         sendable(|_, _| {
             Datapath::open(Config {
+                providers: Default::default(),
                 bpffs: "/".into(),
                 node: NodeId::of_key(&[1; 32]),
                 ipv4: None,

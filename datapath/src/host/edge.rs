@@ -126,6 +126,9 @@ impl Datapath {
             return Ok(false);
         };
         self.state.maps.resizable.allocate(Usage::Nat)?;
+        if !are_closed {
+            inbound::record_sessions(&self.state.maps.choices, domain, connections)?;
+        }
         inbound::record(&self.state.maps.station_choices, domain, connections, are_closed).map(|()| true)
     }
 
@@ -235,8 +238,8 @@ impl Datapath {
         }
     }
 
-    /// Attaches to the gateways' interfaces, in mode `host` to those that have routes, and with BGP to all that may peer.
-    fn attach_outside(&mut self) -> Result<(), Error> {
+    /// Attaches to the interfaces of gateways and VLANs, in mode `host` to those that have routes, and with BGP to all that may peer.
+    pub(super) fn attach_outside(&mut self) -> Result<(), Error> {
         let tables = self.state.installed.tables();
         let allowed: BTreeSet<u64> = tables
             .gateways
@@ -252,7 +255,12 @@ impl Datapath {
             .filter_map(|ifindex| self.links.get(ifindex));
         let routed = routed.filter(|it| allowed.contains(&0) || allowed.contains(&fnv1a(it.name.as_bytes())));
         let uplinks = self.state.maps.uplinks.read()?.into_values().map(|it| it.ifindex);
-        let required = BTreeSet::from_iter(routed.map(|it| it.ifindex).chain(uplinks));
+        let required = BTreeSet::from_iter(
+            routed
+                .map(|it| it.ifindex)
+                .chain(uplinks)
+                .chain(tables.vlan_interfaces()),
+        );
         let all = required.iter().chain(self.bgp.interfaces.iter().flatten());
         let wanted = BTreeSet::from_iter(all.copied().filter(|it| !tables.ports.contains_key(it)));
         for link in wanted.iter().filter_map(|ifindex| self.links.get(ifindex)) {

@@ -17,6 +17,12 @@ impl Datapath {
     /// If a device fails, its tunnels drop their packets, and the result says why.
     pub async fn apply_encryption(&mut self, wanted: &WantedEncryption) -> Result<AppliedEncryption, Error> {
         self.reconnect()?;
+        if let Err(error) = self.wireguard_source.set(self.node, &self.local, wanted).await {
+            tracing::warn!(
+                error = error.with_causes(),
+                "cannot make WireGuard send from the tunnel address"
+            );
+        }
         let mut tunnels = self.encryption.take();
         let applied = tunnels.apply(self.device_setup(), wanted).await;
         self.encryption = tunnels;

@@ -1,5 +1,7 @@
 //! Keeps the copy of the host's interfaces up to date, by asking the kernel only about those that have changed.
 
+use overlay::fact::HOST_INTERFACE;
+
 use super::datapath::Datapath;
 use crate::error::Error;
 use crate::sys::events::LINKS;
@@ -21,10 +23,12 @@ impl Datapath {
                     if link.as_ref().or(known.as_ref()).is_some_and(|link| !self.is_port(link)) {
                         self.refresh.pending |= LINKS;
                     }
+                    self.refresh.host_port_changed |= link.as_ref().is_some_and(|link| link.name == HOST_INTERFACE);
                     if link.is_none() {
                         self.stubs.forget_port(ifindex);
                     }
                     self.links.extend(link.map(|link| (ifindex, link)));
+                    self.announce_again(Some(ifindex));
                 }
             }
             _ => {
@@ -36,11 +40,20 @@ impl Datapath {
         Ok(())
     }
 
-    /// Reads one interface, whose notification may still be on its way.
+    /// Reads one interface and its peer on this host, whose notifications may still be on their way.
     pub(super) async fn refresh_link(&mut self, name: &str) -> Result<(), Error> {
         let link = self.netlink.link_named(name).await?;
         self.links.retain(|_, known| known.name != name);
-        self.links.extend(link.map(|link| (link.ifindex, link)));
+        let peer = match &link {
+            Some(Link {
+                kind: Kind::Veth,
+                peer: (Some(peer), None),
+                ..
+            }) => self.netlink.link(*peer).await?,
+            _ => None,
+        };
+        self.links
+            .extend(link.into_iter().chain(peer).map(|link| (link.ifindex, link)));
         Ok(())
     }
 

@@ -26,4 +26,5 @@ mod tunnels;
 mod turns;
 mod update;
 pub(crate) mod upgrade;
+mod vlans;
 mod zones;

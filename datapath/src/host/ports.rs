@@ -15,7 +15,7 @@ use crate::bpf::expedited_rcu::{ExpeditedRcu, PORTS_MIN};
 use crate::error::Error;
 use crate::lower::Interfaces;
 use crate::port::binding::{HostInterfaces, Waiting, host_side};
-use crate::port::setup::{PortSetup, PortState, Ready};
+use crate::port::setup::{PortSetup, PortState, Ready, subport_mtus};
 use crate::port::{carrier, veth};
 use crate::sys::links::{Owner, owner_of};
 use crate::sys::netlink::{InterfaceAddress, Link, Netlink};
@@ -38,6 +38,7 @@ pub(super) struct DomainPorts<'a> {
     fresh: Vec<(EndpointName, u32)>,
     /// The host's addresses, if a port needs them.
     addresses: Vec<InterfaceAddress>,
+    subport_mtus: BTreeMap<&'a EndpointName, u32>,
 }
 
 impl<'a> DomainPorts<'a> {
@@ -50,6 +51,7 @@ impl<'a> DomainPorts<'a> {
             visited: BTreeSet::new(),
             fresh: Vec::new(),
             addresses: Vec::new(),
+            subport_mtus: subport_mtus(wanted),
         }
     }
 
@@ -62,7 +64,7 @@ impl<'a> DomainPorts<'a> {
         cached.retain(|endpoint, _| wanted.ports.contains_key(endpoint));
         let are_many = wanted.ports.len() >= cached.len() + PORTS_MIN;
         let _expedited = are_many.then(|| ExpeditedRcu::enable(&datapath.stubs.pins));
-        cached.retain(|endpoint, port| port.is_current(wanted, &wanted.ports[endpoint]));
+        cached.retain(|endpoint, port| port.is_current(wanted, &wanted.ports[endpoint], self.subport_mtu(endpoint)));
         if check_all {
             let by_age = BTreeSet::from_iter(cached.iter().map(|(name, port)| (port.set_up_at, name.clone())));
             by_age
@@ -103,6 +105,10 @@ impl<'a> DomainPorts<'a> {
         !self.visited.contains(endpoint) && self.interfaces.contains_key(endpoint)
     }
 
+    fn subport_mtu(&self, endpoint: &EndpointName) -> u32 {
+        self.subport_mtus.get(endpoint).copied().unwrap_or(0)
+    }
+
     async fn set_up_port(&mut self, datapath: &mut Datapath, endpoint: &EndpointName) -> Result<Ready, Waiting> {
         let name = host_side(self.owner(datapath, endpoint), &self.wanted.ports[endpoint].binding);
         let cached = datapath.ports.cached.get_mut(&self.wanted.domain);
@@ -110,7 +116,10 @@ impl<'a> DomainPorts<'a> {
             Some(port) if port.is_intact(&self.port_setup(datapath, &name).host) => port,
             _ => {
                 datapath.refresh_link(&name).await?;
-                let port = self.port_setup(datapath, &name).set_up(self.wanted, endpoint).await;
+                let port = self
+                    .port_setup(datapath, &name)
+                    .set_up(self.wanted, endpoint, self.subport_mtu(endpoint))
+                    .await;
                 datapath.refresh_link(&name).await?;
                 port.inspect(|port| self.fresh.push((endpoint.clone(), port.ready.interface.ifindex)))?
             }
@@ -138,6 +147,7 @@ impl<'a> DomainPorts<'a> {
             maps: &mut datapath.state.maps,
             installed: &mut datapath.state.installed,
             processes: &mut datapath.ports.processes,
+            providers: &datapath.ports.providers,
             host_port: &mut datapath.ports.host_port,
             tunnel_ports: [datapath.local.port, datapath.local.geneve_port],
         }
@@ -195,7 +205,7 @@ impl<'a> DomainPorts<'a> {
         let datapath = turns.current().await;
         let has_veth = |endpoint| {
             let port = self.wanted.ports.get(&endpoint);
-            port.is_some_and(|port| matches!(port.binding, Binding::Namespace { .. } | Binding::Host))
+            port.is_some_and(|port| !matches!(port.binding, Binding::Interface { .. }))
         };
         let installed = &datapath.state.installed.tables().ports;
         let in_use = BTreeSet::from_iter(self.interfaces.values().map(|interface| interface.ifindex));

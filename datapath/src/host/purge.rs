@@ -1,6 +1,6 @@
 //! Removes everything that a node created in the kernel, even without its daemon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -8,16 +8,18 @@ use aya::programs::TcAttachType;
 use membership::id::NodeId;
 use rtnetlink::packet_route::tc::TcHandle;
 
+use super::vlans::promiscuous;
 use crate::bpf::attach::{self, Hook};
 use crate::bpf::bpffs::{Pins, entries, parse_hook};
 use crate::bpf::expedited_rcu::ExpeditedRcu;
-use crate::encryption::namespace;
+use crate::encryption::{namespace, source};
 use crate::error::Error;
 use crate::evpn;
 use crate::monitor::gateway::export;
 use crate::port::veth;
 use crate::sys::links::{is_unfinished, owner_of};
 use crate::sys::netlink::{Link, Netlink};
+use crate::sys::vlan_veth;
 use crate::underlay::device;
 use crate::underlay::nexthop::release_neighbours;
 
@@ -35,6 +37,7 @@ pub async fn purge(bpffs: &Path, node: NodeId) -> Result<Vec<String>, Error> {
     purge_links(&netlink, node, &mut lines).await?;
     device::purge(&netlink, node, &mut lines).await?;
     lines.extend(namespace::purge(node)?.map(|path| format!("namespace {}", path.display())));
+    lines.extend(source::purge(node).await.map(|table| format!("nftables table {table}")));
     let links = netlink.links().await?;
     if pins.node().exists() {
         purge_pins(&netlink, node, &pins, &links, &mut lines).await?;
@@ -55,6 +58,7 @@ pub(crate) async fn purge_pins(
     ExpeditedRcu::disable_leftover(pins);
     purge_hooks(netlink, node, pins, links, lines).await?;
     purge_qdiscs(netlink, pins, links, lines).await?;
+    promiscuous::set(netlink, pins, links, &BTreeSet::new(), &[]).await?;
     fs::remove_dir_all(pins.node()).map_err(Error::file("remove the pins", pins.node()))?;
     lines.push(format!("pins {}", pins.node().display()));
     Ok(())
@@ -68,6 +72,9 @@ async fn purge_links(netlink: &Netlink, node: NodeId, lines: &mut Vec<String>) -
         } else if link.alias == export::alias(node) || evpn::devices::identify(link, node).is_some() {
             netlink.delete(link).await?;
             lines.push(format!("{}, which the routing daemon read", link.name));
+        } else if link.alias == vlan_veth::alias(node) {
+            netlink.delete(link).await?;
+            lines.push(format!("veth {} of a gateway's VLAN", link.name));
         } else if is_unfinished(link, node) {
             netlink.delete(link).await?;
             lines.push(format!("{}, which was being made", link.name));

@@ -13,7 +13,7 @@ use crate::bpf::attach::Hook;
 use crate::error::Error;
 use crate::monitor::poll::HostState;
 use crate::port;
-use crate::sys::events::{ALL, ANY_LINK, Events, LINKS, NEIGHBOURS, ROUTES};
+use crate::sys::events::{ALL, ANY_LINK, Events, FIREWALL, LINKS, NEIGHBOURS, REMOVAL, ROUTES};
 use crate::sys::netlink::Netlink;
 use crate::table::registry::{Entry, Operation};
 use crate::table::tables::ip;
@@ -39,6 +39,8 @@ pub(crate) struct Refresh {
     pub(super) events: Events,
     /// The notifications do not tell all that has happened to the interfaces.
     pub(super) links_are_stale: bool,
+    /// The host port may have been set down, which removes its IPv4 routes without a notification.
+    pub(super) host_port_changed: bool,
     next_poll: Instant,
     /// Unhandled events; kept when `changed` is cancelled.
     pub(super) pending: u8,
@@ -54,6 +56,7 @@ impl Refresh {
         Ok(Self {
             events: Events::subscribe()?,
             links_are_stale: false,
+            host_port_changed: false,
             next_poll: Instant::now(),
             pending: 0,
             debounce_until: Instant::now(),
@@ -186,7 +189,13 @@ impl Datapath {
         if happened & LINKS != 0 {
             self.device_setup().reconcile(false).await?;
         }
+        if happened & (LINKS | ANY_LINK) != 0
+            && let Err(error) = self.sync_vlans().await
+        {
+            warn!(error = error.with_causes(), "cannot set up the VLANs");
+        }
         if happened & POLL_DUE != 0 {
+            self.vlans.announcer.repeat(self.state.installed.tables(), &self.links);
             self.poll().await;
             self.set_flag(
                 KERNEL_DEVICE_BLOCKED,
@@ -195,11 +204,12 @@ impl Datapath {
             self.steps.collect(&self.state, self.reservations.local_ids())?;
             self.remove_abandoned()?;
             if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
-                happened |= ROUTES;
-                if let Err(error) = port::host::repair(&self.netlink, &mut self.ports.host_port).await {
-                    warn!(error = error.with_causes(), "cannot repair the host port");
-                }
+                // Legacy iptables has no notifications.
+                happened |= ROUTES | FIREWALL;
             }
+        }
+        if let Err(error) = self.restore_host_settings(happened).await {
+            warn!(error = error.with_causes(), "cannot restore routes or firewall rules");
         }
         if happened & (LINKS | ROUTES | NEIGHBOURS) != 0 || self.shadows.is_waiting() {
             self.sync_shadows().await?;
@@ -219,7 +229,14 @@ impl Datapath {
             self.underlay.routes_in_sync = true;
             peers
         } else {
-            nexthop::resolve_peers(&installed, &self.links, &self.netlink.neighbours().await?)
+            let neighbours = self.netlink.neighbours().await?;
+            for peer in installed
+                .values()
+                .filter(|peer| !neighbours.contains_key(&(peer.ifindex, ip(peer.next_hop))))
+            {
+                nexthop::keep_resolved(&self.netlink, peer, &self.links, &neighbours).await;
+            }
+            nexthop::resolve_peers(&installed, &self.links, &neighbours)
         };
         let changed = peers
             .into_iter()
@@ -230,6 +247,20 @@ impl Datapath {
         self.state.apply(&operations)?;
         if happened & (LINKS | ROUTES) != 0 {
             self.refresh_host_routes().await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_host_settings(&mut self, happened: u8) -> Result<(), Error> {
+        let has_changed = std::mem::take(&mut self.refresh.host_port_changed);
+        if has_changed || happened & (REMOVAL | FIREWALL) != 0 {
+            let table = (happened & FIREWALL != 0).then_some(&mut self.ports.host_firewall);
+            port::host::repair(&self.netlink, &mut self.ports.host_port, table).await?;
+        }
+        if happened & (ROUTES | FIREWALL) != 0 {
+            self.wireguard_source
+                .enforce(&self.local, happened & FIREWALL != 0)
+                .await?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use datapath_common::{DOMAIN_DSCP_SHIFT, DOMAIN_INHERITS_DSCP, KERNEL_DSCP};
 use overlay::forwarding::{Change, Forwarding};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -254,8 +255,19 @@ impl<D: Access> Update<'_, D> {
             }
         }
         self.operations += datapath.remove_unused_tunnels().await?;
+        let domains = &datapath.state.installed.tables().domains;
+        let marks = domains
+            .values()
+            .any(|domain| domain.flags & DOMAIN_INHERITS_DSCP != 0 || domain.flags >> DOMAIN_DSCP_SHIFT != 0);
+        datapath.set_flag(KERNEL_DSCP, marks)?;
+        let vlans = datapath.sync_vlans().await;
+        datapath
+            .vlans
+            .announcer
+            .add(plan.arrivals(), datapath.state.installed.tables(), &datapath.links);
         let announced = datapath.announce_by_evpn(wanted, &local).await;
         self.defer(announced);
+        self.operations += self.defer(vlans);
         let former = Vec::from_iter(plan.before.tables.ports.keys().copied());
         let has_released = ports.release(&mut self.turns, &former).await?;
         let datapath = self.turns.current().await;

@@ -1,16 +1,25 @@
 //! Lowers the FDB, the owners of IP addresses, and the allowed source prefixes. A segment's router has an FDB entry on
 //! every host.
 
+use std::collections::BTreeMap;
+
 use datapath_common as map;
 use ipnet::IpNet;
 use overlay::forwarding::{FdbEntry, Forwarding, Location, Sharing, host_bits};
 
+use super::vlans::provider_of;
 use super::{EXTERNAL_OWNER, Inputs, NO_TUNNEL, flag, identity, port_flags};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, family, trie_length};
 
 /// Adds all FDB entries and their addresses. A local endpoint without an interface gets addresses but no FDB entry.
 pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Tables) {
+    let providers = BTreeMap::from_iter(
+        wanted
+            .networks
+            .values()
+            .filter_map(|segment| Some((segment.vni.get(), provider_of(segment)?))),
+    );
     for ((vni, mac), station) in &wanted.stations {
         let server = flag(wanted.may_serve_dhcp(*vni, station), map::STATION_SERVER);
         let (vni, mac) = (vni.get(), mac.octets());
@@ -18,6 +27,9 @@ pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Table
             if let Some(sharing) = &station.sharing {
                 value.flags |= map::STATION_SHARES | server | flag(sharing.secondary, map::STATION_SECONDARY);
                 shared_sources(sharing, (vni, mac), value.peer, tables);
+            }
+            if value.peer != map::HERE {
+                value.ifindex = providers.get(&vni).copied().unwrap_or(0);
             }
             let groups = identity(station);
             tables
@@ -99,9 +111,15 @@ fn external_prefixes(wanted: &Forwarding, tables: &mut Tables) {
             let key = prefix_key(segment.vni.get(), &prefix.net());
             tables.prefixes.entry(key).or_insert(owner);
         }
-        for prefix in stretch.spec.vteps.iter() {
-            let mut key = prefix_key(segment.vni.get(), &prefix.net());
-            key.data.family = map::FAMILY_VTEP;
+        let vteps = stretch.spec.vteps.iter().map(|prefix| (map::FAMILY_VTEP, prefix.net()));
+        let servers = stretch
+            .spec
+            .dhcp_servers
+            .iter()
+            .map(|server| (map::FAMILY_SERVER, IpNet::from(*server)));
+        for (family, prefix) in vteps.chain(servers) {
+            let mut key = prefix_key(segment.vni.get(), &prefix);
+            key.data.family = family;
             tables.prefixes.insert(key, owner);
         }
     }
@@ -159,6 +177,7 @@ fn fdb_entry(station: &FdbEntry, slot: u32, inputs: &Inputs<'_>) -> Option<map::
             zero: 0,
             groups: [0; 4],
         }),
+        Location::Unknown => Some(remote(None, map::STATION_EXTERNAL)),
         Location::Host(host) => Some(remote(inputs.tunnels.hosts.get(&host), 0)),
         Location::External(vtep) => Some(remote(inputs.tunnels.external.get(&vtep), map::STATION_EXTERNAL)),
     }

@@ -1,9 +1,10 @@
 //! Lowers the flood list of a segment, which receives its BUM frames: every local port in the segment, including the
 //! sender, and every remote host that has an FDB entry in it, and the external VTEPs that ask for them.
 
-use datapath_common::{FLOOD_PEER, FLOOD_PORT, FloodTarget, MemberKey};
+use datapath_common::{FLOOD_EXTERNAL, FLOOD_PEER, FLOOD_PORT, FLOOD_PROVIDER, FloodTarget, MemberKey};
 use overlay::forwarding::{Forwarding, Segment};
 
+use super::vlans::provider_of;
 use super::{Inputs, identity};
 use crate::table::registry::Tables;
 
@@ -22,7 +23,14 @@ pub(super) fn lower(
     let is_kept = |target: &FloodTarget| target.kind == FLOOD_PORT && inputs.kept_ports.contains(&target.target);
     let mut targets = Vec::from_iter(old_targets.iter().copied().filter(is_kept));
     targets.extend(ports(wanted, segment, inputs));
-    targets.extend(hosts(segment, inputs));
+    match provider_of(segment) {
+        Some(target) => targets.push(FloodTarget {
+            kind: FLOOD_PROVIDER,
+            target,
+            ..FloodTarget::ZERO
+        }),
+        None => targets.extend(hosts(segment, inputs)),
+    }
     targets.sort();
     if targets.is_empty() {
         return (0, 0);
@@ -60,15 +68,21 @@ fn ports(wanted: &Forwarding, segment: &Segment, inputs: &Inputs<'_>) -> Vec<Flo
 fn hosts(segment: &Segment, inputs: &Inputs<'_>) -> Vec<FloodTarget> {
     let numbers = segment.members.iter().filter_map(|host| inputs.tunnels.hosts.get(host));
     let external = segment.stretch.iter().flat_map(|it| &it.flood);
-    let numbers = numbers.chain(external.filter_map(|vtep| inputs.tunnels.external.get(vtep)));
-    let target = |number: &u32| FloodTarget {
+    let external = external.filter_map(|vtep| {
+        Some(FloodTarget {
+            endpoint: FLOOD_EXTERNAL,
+            ..tunnel(inputs.tunnels.external.get(vtep)?)
+        })
+    });
+    numbers.map(tunnel).chain(external).collect()
+}
+
+fn tunnel(number: &u32) -> FloodTarget {
+    FloodTarget {
         kind: FLOOD_PEER,
         target: *number,
-        endpoint: 0,
-        zero: 0,
-        groups: [0; 4],
-    };
-    numbers.map(target).collect()
+        ..FloodTarget::ZERO
+    }
 }
 
 #[cfg(test)]

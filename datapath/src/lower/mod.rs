@@ -21,6 +21,7 @@ pub(crate) mod steps;
 #[cfg(test)]
 mod tests;
 mod tunnels;
+pub(crate) mod vlans;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -107,6 +108,7 @@ fn lower_segment(
         addresses.find(is_family).map_or([0; 16], address)
     };
     let encapsulation = match wanted.encapsulation {
+        _ if segment.services.provider.is_some() => map::SEGMENT_PROVIDER,
         Encapsulation::Vxlan => 0,
         Encapsulation::Geneve => map::SEGMENT_GENEVE,
     };

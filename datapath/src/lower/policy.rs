@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use datapath_common::{self as map, GroupsKey, SIDE_PEER, SIDE_SUBJECT};
 use overlay::forwarding::{Direction, Forwarding, Group, Identity, Location};
 use overlay::object::domain::DefaultPolicy;
+use overlay::object::dscp::Dscp;
 
 use super::rule_index::RuleIndex;
 use super::rules::{self, GroupIds};
@@ -47,8 +48,13 @@ pub(super) fn lower(wanted: &Forwarding, extent: Extent<'_>, inputs: &mut Inputs
     };
     let (egress, egress_rules) = lower_direction(Direction::Egress, before.egress);
     let (ingress, ingress_rules) = lower_direction(Direction::Ingress, before.ingress);
+    let dscp = wanted.dscp.map_or(0, |dscp| match dscp {
+        Dscp::Inherit => map::DOMAIN_INHERITS_DSCP,
+        Dscp::Fixed(number) => u32::from(number) << map::DOMAIN_DSCP_SHIFT,
+    });
     let mut domain = map::Domain {
         flags: flag(wanted.default_policy == DefaultPolicy::Allow, map::DOMAIN_ALLOW)
+            | dscp
             | before.flags & map::DOMAIN_SECOND_IDENTITY,
         slot: map::slot::domain(number),
         egress,

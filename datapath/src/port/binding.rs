@@ -67,7 +67,7 @@ impl HostInterfaces<'_> {
                 let (namespace, identity) = open(path)?;
                 Ok(Bound::Namespace(namespace, identity))
             }
-            Binding::Host => Ok(Bound::Host),
+            Binding::Host | Binding::Subport { .. } => Ok(Bound::Host),
         }
     }
 
@@ -143,7 +143,7 @@ impl HostInterfaces<'_> {
 pub(crate) fn host_side(owner: Owner<'_>, binding: &Binding) -> String {
     match binding {
         Binding::Interface { name } => name.clone(),
-        Binding::Namespace { .. } | Binding::Host => owner.interface(),
+        Binding::Namespace { .. } | Binding::Host | Binding::Subport { .. } => owner.interface(),
     }
 }
 

@@ -1,17 +1,14 @@
 //! The nftables rules of the host port. They keep the host from forwarding for the domain, and translate node ports.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::process::Stdio;
 
 use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::{HostOptions, NodePort};
 use overlay::object::load_balancer::ServiceProtocol;
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
 
 use crate::error::Error;
+use crate::sys::nftables;
 
 /// The bit in connection and packet marks that routes a reply back through the host port.
 pub(super) const REPLY_MARK: u32 = 0x1000;
@@ -161,34 +158,6 @@ fn source_translation(options: &HostOptions, ipv4: bool) -> String {
     }
 }
 
-pub(super) async fn exists() -> bool {
-    run("list chain inet fabric forward").await.is_ok()
-}
-
 pub(super) async fn remove() -> Result<(), Error> {
-    run(DELETE).await
-}
-
-pub(super) async fn run(script: &str) -> Result<(), Error> {
-    let run = async {
-        let mut command = Command::new("nft");
-        command.args(["--file", "-"]).kill_on_drop(true);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()?;
-        if let Some(mut input) = child.stdin.take() {
-            input.write_all(script.as_bytes()).await?;
-        }
-        let output = child.wait_with_output().await?;
-        let errors = String::from_utf8_lossy(&output.stderr);
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(
-                errors.lines().next().unwrap_or("it failed").to_owned(),
-            )),
-        }
-    };
-    run.await.map_err(Error::Nftables)
+    nftables::run(DELETE).await.map(drop)
 }

@@ -10,6 +10,7 @@ use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::{Forwarding, Port};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::warn;
 
@@ -20,6 +21,7 @@ use super::iptables;
 use crate::error::Error;
 use crate::sys::links::{ALIAS, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
+use crate::sys::nftables::{self, Snapshot};
 
 /// The table that routes marked replies, and the priority of its rule.
 const REPLY_TABLE: u8 = 79;
@@ -88,7 +90,7 @@ impl HostPort {
             return Ok(());
         };
         if loaded.is_none_or(|it| it.firewall != self.firewall) {
-            firewall::run(&self.firewall).await?;
+            nftables::run(&self.firewall).await?;
         }
         if link.alias.is_empty() {
             netlink.set_alias(&link, &format!("{ALIAS} host port")).await?;
@@ -105,15 +107,22 @@ impl HostPort {
     }
 }
 
-/// Restores what others have removed, as a reload of the host's firewall does. Forgets a port that is gone.
-pub(crate) async fn repair(netlink: &Netlink, port: &mut Option<HostPort>) -> Result<(), Error> {
+/// Restores what others have removed, with `table` also from the firewall. Forgets a port that is gone.
+pub(crate) async fn repair(
+    netlink: &Netlink,
+    port: &mut Option<HostPort>,
+    table: Option<&mut Snapshot>,
+) -> Result<(), Error> {
     let Some(wanted) = port.as_ref() else { return Ok(()) };
     if netlink.link_named(HOST_INTERFACE).await?.is_none() {
         *port = None;
         return Ok(());
     }
-    iptables::reconcile(true).await;
-    wanted.set_up(netlink, firewall::exists().await.then_some(wanted)).await
+    if let Some(table) = table {
+        table.restore("fabric", &wanted.firewall).await?;
+        iptables::reconcile(true).await;
+    }
+    wanted.set_up(netlink, Some(wanted)).await
 }
 
 /// Whether one of Fabric's veths leads to the host itself.
@@ -132,8 +141,8 @@ pub(super) async fn remove(netlink: &Netlink) {
     }
     iptables::reconcile(false).await;
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        // A family without an address has no rule.
-        let _ = netlink.handle.rule().del(reply_rule(family)).execute().await;
+        // Release 0.3 may have left a second rule, without a protocol.
+        while netlink.handle.rule().del(reply_rule(family)).execute().await.is_ok() {}
     }
 }
 
@@ -152,6 +161,10 @@ async fn route_replies(netlink: &Netlink, ifindex: u32, gateway: IpAddr) -> Resu
     route.header.table = REPLY_TABLE;
     let mut rule = netlink.handle.rule().add();
     *rule.message_mut() = reply_rule(family);
+    // systemd-networkd removes all other foreign rules.
+    rule.message_mut()
+        .attributes
+        .push(RuleAttribute::Protocol(RouteProtocol::Kernel));
     let routed = netlink.handle.route().add(route).replace().execute().await;
     match routed
         .and(rule.execute().await)

@@ -7,6 +7,7 @@ pub(crate) mod guest;
 pub(crate) mod host;
 mod iptables;
 pub(crate) mod process;
+pub(crate) mod provider;
 pub(crate) mod setup;
 pub(crate) mod veth;
 pub(crate) mod watch;

@@ -7,12 +7,14 @@ use membership::id::NodeId;
 use overlay::fact::Binding;
 use overlay::forwarding::{Forwarding, Port};
 use overlay::name::{DomainName, EndpointName};
+use overlay::object::vlan::Provider;
 use tokio::time::Instant;
 
-use super::binding::{Bound, HostInterfaces, Waiting, name_is_taken};
+use super::binding::{Bound, HostInterfaces, Waiting, host_side, name_is_taken};
 use super::guest::{self, GuestConfig};
 use super::host::{self, HostPort};
 use super::process::Processes;
+use super::provider::Providers;
 use super::veth;
 use super::watch::Watch;
 use crate::bpf::attach::{Hook, Stubs};
@@ -23,7 +25,9 @@ use crate::lower::Interface;
 use crate::sys::links::Owner;
 use crate::sys::netlink::{Kind, Link, Netlink};
 use crate::sys::netns::{Identity, Namespace};
+use crate::sys::nftables::Snapshot;
 use crate::sys::offload;
+use crate::sys::vlan_veth::{Tag, VlanVeth};
 use crate::table::registry::{Key, Operation};
 
 /// The state of a port of a [`overlay::forwarding::Forwarding`].
@@ -45,6 +49,8 @@ pub enum PortState {
 pub(crate) struct Ports {
     pub(crate) cached: BTreeMap<DomainName, CachedPorts>,
     pub(crate) watch: Watch,
+    pub(crate) host_firewall: Snapshot,
+    pub(crate) providers: Providers,
     pub(crate) processes: Processes,
     pub(crate) host_port: Option<HostPort>,
     /// Domains whose ports must be checked in their next change, because an interface or a namespace changed.
@@ -56,6 +62,9 @@ pub(crate) struct Ports {
 pub(crate) struct CachedPort {
     port: Port,
     mtu: u32,
+    /// The binding of a subport's parent.
+    parent: Option<Binding>,
+    provider: Option<Provider>,
     pub(crate) ready: Ready,
     link: Link,
     namespace: Option<Identity>,
@@ -67,9 +76,13 @@ pub(crate) type CachedPorts = BTreeMap<EndpointName, CachedPort>;
 
 impl CachedPort {
     /// Whether its configuration and MTU are the desired ones.
-    pub(crate) fn is_current(&self, wanted: &Forwarding, port: &Port) -> bool {
-        let mtu = wanted.networks.get(&port.network).map(|segment| segment.mtu.into());
-        self.port == *port && mtu == Some(self.mtu)
+    pub(crate) fn is_current(&self, wanted: &Forwarding, port: &Port, subport_mtu: u32) -> bool {
+        let segment = wanted.networks.get(&port.network);
+        self.port == *port
+            && self.parent.as_ref() == parent_binding(wanted, port)
+            && segment.is_some_and(|segment| {
+                self.mtu == subport_mtu.max(segment.mtu.into()) && self.provider == segment.services.provider
+            })
     }
 
     /// Whether its interface and namespace are as they were after the set-up.
@@ -96,11 +109,17 @@ pub(crate) struct PortSetup<'a> {
     pub(crate) host_port: &'a mut Option<HostPort>,
     /// The UDP ports of VXLAN and Geneve.
     pub(crate) tunnel_ports: [u16; 2],
+    pub(crate) providers: &'a Providers,
     pub(crate) host: HostInterfaces<'a>,
 }
 
 impl PortSetup<'_> {
-    pub(crate) async fn set_up(&mut self, wanted: &Forwarding, endpoint: &EndpointName) -> Result<CachedPort, Waiting> {
+    pub(crate) async fn set_up(
+        &mut self,
+        wanted: &Forwarding,
+        endpoint: &EndpointName,
+        subport_mtu: u32,
+    ) -> Result<CachedPort, Waiting> {
         let port = &wanted.ports[endpoint];
         let bound = self.host.check(&port.binding)?;
         let network = &port.network;
@@ -109,7 +128,8 @@ impl PortSetup<'_> {
                 "its network {network} is not applied: see the network's conditions"
             ))
         })?;
-        let mtu = segment.mtu.into();
+        self.providers.check(segment, self.host.links)?;
+        let mtu = subport_mtu.max(segment.mtu.into());
         let owner = Owner {
             node: self.node,
             domain: &wanted.domain,
@@ -119,6 +139,27 @@ impl PortSetup<'_> {
             (Binding::Namespace { path, interface }, Bound::Namespace(namespace, identity)) => {
                 let inside = GuestConfig::of(port, interface, mtu);
                 (self.namespace(owner, path, &namespace, inside).await?, Some(identity))
+            }
+            (Binding::Subport { trunk, .. }, _) => {
+                let absent = || Waiting(format!("its parent {} is not on this host", trunk.parent));
+                let parent = wanted.ports.get(&trunk.parent).ok_or_else(absent)?;
+                let tag = Tag {
+                    parent: host_side(
+                        Owner {
+                            endpoint: &trunk.parent,
+                            ..owner
+                        },
+                        &parent.binding,
+                    ),
+                    vlan: trunk.vlan.get(),
+                };
+                (self.subport(owner, tag, mtu).await?, None)
+            }
+            (_, Bound::Interface(link)) if self.providers.0.values().any(|name| *name == link.name) => {
+                return Err(Waiting(format!(
+                    "the interface {} carries provider networks: name a tap or a veth",
+                    link.name
+                )));
             }
             (_, Bound::Interface(link)) => {
                 let ready = self.existing(&link, mtu).await?;
@@ -138,6 +179,8 @@ impl PortSetup<'_> {
         Ok(CachedPort {
             link: without_carrier(&link.ok_or_else(|| vanished(&ready.name))?),
             port: port.clone(),
+            parent: parent_binding(wanted, port).cloned(),
+            provider: segment.services.provider.clone(),
             mtu,
             ready,
             namespace,
@@ -201,6 +244,16 @@ impl PortSetup<'_> {
             namespace: !link.has_qdisc,
         };
         Ok(Ready { interface, name })
+    }
+
+    async fn subport(&mut self, owner: Owner<'_>, tag: Tag, mtu: u32) -> Result<Ready, Waiting> {
+        let name = owner.interface();
+        if let Some(former) = self.host.named(&name).filter(|link| link.peer.1.is_some()).cloned() {
+            self.delete_veth(&former).await?;
+        }
+        let veth = VlanVeth::ensure(self.netlink, self.node, &name, &owner.alias(), tag).await?;
+        self.attach_and_enable(&veth.far, mtu).await?;
+        self.existing(&veth.near, mtu).await
     }
 
     async fn host_port(&mut self, owner: Owner<'_>, config: HostPort) -> Result<Ready, Waiting> {
@@ -326,6 +379,27 @@ pub(crate) fn without_carrier(link: &Link) -> Link {
         operational: false,
         ..link.clone()
     }
+}
+
+/// The largest MTU among each trunk's subports. The parent's interface must carry their frames.
+pub(crate) fn subport_mtus(wanted: &Forwarding) -> BTreeMap<&EndpointName, u32> {
+    let mut mtus = BTreeMap::new();
+    for port in wanted.ports.values() {
+        if let Binding::Subport { trunk, .. } = &port.binding
+            && let Some(segment) = wanted.networks.get(&port.network)
+        {
+            let largest = mtus.entry(&trunk.parent).or_default();
+            *largest = u32::from(segment.mtu).max(*largest);
+        }
+    }
+    mtus
+}
+
+fn parent_binding<'a>(wanted: &'a Forwarding, port: &Port) -> Option<&'a Binding> {
+    let Binding::Subport { trunk, .. } = &port.binding else {
+        return None;
+    };
+    Some(&wanted.ports.get(&trunk.parent)?.binding)
 }
 
 fn vanished(name: &str) -> Waiting {

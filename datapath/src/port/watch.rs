@@ -54,7 +54,7 @@ impl Watch {
             link: None,
             path: match binding {
                 Binding::Namespace { path, .. } => Some(path.clone()),
-                Binding::Interface { .. } | Binding::Host => None,
+                Binding::Interface { .. } | Binding::Host | Binding::Subport { .. } => None,
             },
             namespace: None,
             waiting,

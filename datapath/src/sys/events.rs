@@ -25,8 +25,12 @@ pub(crate) const ROUTES: u8 = 2;
 pub(crate) const NEIGHBOURS: u8 = 4;
 /// Any interface or its root qdisc was added, removed or changed.
 pub(crate) const ANY_LINK: u8 = 8;
+/// An address, route or routing rule was removed.
+pub(crate) const REMOVAL: u8 = 64;
+/// One of Fabric's nftables tables, or iptables' `FORWARD` chain, has changed.
+pub(crate) const FIREWALL: u8 = 128;
 /// All flags, which are set at startup and after notifications were lost.
-pub(crate) const ALL: u8 = LINKS | ROUTES | NEIGHBOURS | ANY_LINK;
+pub(crate) const ALL: u8 = LINKS | ROUTES | NEIGHBOURS | ANY_LINK | REMOVAL | FIREWALL;
 
 const GROUPS: [MulticastGroup; 9] = [
     MulticastGroup::Tc,
@@ -42,6 +46,7 @@ const GROUPS: [MulticastGroup; 9] = [
 
 const RTNLGRP_NEXTHOP: u32 = 32;
 const XFRMNLGRP_POLICY: u32 = 4;
+const NFNLGRP_NFTABLES: u32 = 7;
 
 /// A subscription to rtnetlink notifications, which ends on drop.
 #[derive(Debug)]
@@ -88,8 +93,10 @@ impl DirtyFlags {
             {
                 link_changed(qdisc.header.index.cast_unsigned())
             }
-            Message::NewAddress(_) | Message::DelAddress(_) => LINKS,
-            Message::NewRoute(_) | Message::DelRoute(_) | Message::NewRule(_) | Message::DelRule(_) => ROUTES,
+            Message::NewAddress(_) => LINKS,
+            Message::DelAddress(_) => LINKS | REMOVAL,
+            Message::NewRoute(_) | Message::NewRule(_) => ROUTES,
+            Message::DelRoute(_) | Message::DelRule(_) => ROUTES | REMOVAL,
             Message::NewNeighbour(_) | Message::DelNeighbour(_) => NEIGHBOURS,
             _ => return,
         });
@@ -115,7 +122,8 @@ impl Events {
             bits: AtomicU8::new(ALL),
             ..DirtyFlags::default()
         });
-        let listener = tokio::spawn(listen(connection, messages, others, Arc::clone(&dirty)));
+        let firewall = subscribe_raw(protocols::NETLINK_NETFILTER, NFNLGRP_NFTABLES).ok();
+        let listener = tokio::spawn(listen(connection, messages, others, firewall, Arc::clone(&dirty)));
         Ok(Self { dirty, listener })
     }
 
@@ -162,6 +170,7 @@ async fn listen(
     connection: impl Future<Output = ()>,
     mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
     others: Vec<TokioSocket>,
+    firewall: Option<TokioSocket>,
     dirty: Arc<DirtyFlags>,
 ) {
     let follow = async {
@@ -180,9 +189,32 @@ async fn listen(
     tokio::select! {
         () = connection => {}
         () = follow => {}
+        () = follow_firewall(firewall, &dirty) => {}
         _ = follow_others => {}
     }
     dirty.raise(ALL);
+}
+
+/// Never ends. Other programs' large rule sets overflow the socket, which must not end the other subscriptions.
+async fn follow_firewall(socket: Option<TokioSocket>, dirty: &DirtyFlags) {
+    let Some(socket) = socket else {
+        return std::future::pending().await;
+    };
+    let is_relevant = |message: &[u8]| {
+        ["fabric", "FORWARD"]
+            .iter()
+            .any(|name| message.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
+    };
+    loop {
+        if socket
+            .recv_from_full()
+            .await
+            .map_or(true, |(message, _)| is_relevant(&message))
+        {
+            dirty.raise(FIREWALL);
+        }
+        tokio::task::yield_now().await;
+    }
 }
 
 #[cfg(test)]

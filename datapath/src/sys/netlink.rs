@@ -57,6 +57,7 @@ pub(crate) struct Link {
     /// The kernel transmits on it: it is up, and the kernel has processed its carrier.
     pub(crate) operational: bool,
     pub(crate) no_arp: bool,
+    pub(crate) promiscuous: bool,
     /// It has a root qdisc, which may limit what it sends.
     pub(crate) has_qdisc: bool,
     /// The bridge, bond or VRF it is a port of.
@@ -322,6 +323,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
         ifindex: message.header.index,
         up: message.header.flags.contains(LinkFlags::Up),
         no_arp: message.header.flags.contains(LinkFlags::Noarp),
+        promiscuous: message.header.flags.contains(LinkFlags::Promisc),
         is_bare: matches!(
             message.header.link_layer_type,
             LinkLayerType::None

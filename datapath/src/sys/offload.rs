@@ -71,6 +71,14 @@ pub(crate) fn disable_lro(interface: &str) {
     }
 }
 
+/// Lets a NIC receive VLANs for which the host has no VLAN device. Where the filter is fixed, promiscuous mode lifts it.
+pub(crate) fn disable_vlan_filter(interface: &str) {
+    static PLACE: OnceLock<FeatureBit> = OnceLock::new();
+    if let Err(error) = disable(interface, "rx-vlan-filter", &PLACE) {
+        warn!(interface, %error, "cannot disable the VLAN filter; tagged frames may not arrive");
+    }
+}
+
 /// Turns a feature off. `cache` holds its bit index, which is the same for all interfaces.
 fn disable(interface: &str, feature: &str, cache: &OnceLock<FeatureBit>) -> io::Result<()> {
     let place = match cache.get() {

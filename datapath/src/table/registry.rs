@@ -64,6 +64,10 @@ macro_rules! map_table {
                 host_routes HostRoute "HOST_ROUTES": Prefix<abi::RouteKey> => abi::gateway::HostRoute;
                 /// The routes that the routing daemon has learned, shared by all domains.
                 learned_routes LearnedRoute "LEARNED_ROUTES": Prefix<abi::RouteKey> => abi::bgp::LearnedRoute;
+                /// The local members of each VLAN, shared by all domains.
+                vlans Vlan "VLANS": abi::vlan::VlanKey => abi::vlan::Vlan;
+                /// The interfaces and tags of provider networks and VLAN veths, shared by all domains.
+                vlan_exits VlanExit "VLAN_EXITS": u32 => abi::vlan::VlanExit;
             }
             // Read and written through a field of `Maps`.
             state {

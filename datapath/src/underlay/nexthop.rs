@@ -109,7 +109,12 @@ fn resolved(peer: Peer, links: &BTreeMap<u32, Link>, neighbours: &Neighbours) ->
 
 /// Makes the next hop a managed neighbour, or at least triggers its resolution. Static entries are left alone. A
 /// failure only costs speed, because the programs then fall back to the kernel's lookup.
-async fn keep_resolved(netlink: &Netlink, peer: &Peer, links: &BTreeMap<u32, Link>, neighbours: &Neighbours) {
+pub(crate) async fn keep_resolved(
+    netlink: &Netlink,
+    peer: &Peer,
+    links: &BTreeMap<u32, Link>,
+    neighbours: &Neighbours,
+) {
     let next_hop = ip(peer.next_hop);
     let known = neighbours
         .get(&(peer.ifindex, next_hop))

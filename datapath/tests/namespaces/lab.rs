@@ -94,6 +94,7 @@ impl Host {
 
     pub(crate) fn config(&self) -> Config {
         Config {
+            providers: Default::default(),
             bpffs: BPFFS.into(),
             node: self.node,
             ipv4: self.ipv4.map(Into::into),

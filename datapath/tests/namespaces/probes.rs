@@ -28,6 +28,7 @@ impl ProberThread {
     /// Like `of`, but the probed hosts need not exist.
     fn with_targets(host: &Host, wanted: BTreeMap<NodeId, Vtep>) -> Self {
         let config = Config {
+            providers: Default::default(),
             bpffs: BPFFS.into(),
             node: host.node,
             ipv4: host.ipv4.map(Into::into),

@@ -24,6 +24,8 @@ const KEYS: &[(&str, &[&str])] = &[
     ("underlay", &["ipv4", "ipv6", "port", "geneve_port", "strict_vxlan"]),
     ("encryption", &["port", "userspace"]),
     ("bgp", &["table"]),
+    // Its keys are the operator's own names.
+    ("providers", &[]),
     ("api", &["socket", "group", "https", "names"]),
     ("datapath", &["bpffs", "connections"]),
     ("log", &["format", "level"]),
@@ -69,7 +71,7 @@ pub(super) fn first_unknown(text: &str, table: &DeTable<'_>) -> Option<UnknownKe
             KEYS.iter().find(|(section, _)| section == name.get_ref()),
             value.get_ref(),
         ) {
-            (Some((section, known)), DeValue::Table(keys)) => {
+            (Some((section, known)), DeValue::Table(keys)) if !known.is_empty() => {
                 let unknown = keys.keys().filter(|key| !known.contains(&key.get_ref().as_ref()));
                 found.extend(unknown.map(|key| {
                     let (at, written) = (key.span().start, format!("{section}.{}", key.get_ref()));

@@ -10,6 +10,7 @@ pub mod resolve;
 mod saved_flags;
 mod spelling;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -59,6 +60,8 @@ pub struct Config {
     pub encryption: Encryption,
     /// Gateways with `bgp`.
     pub bgp: Bgp,
+    /// The interface of each physical network, for provider networks.
+    pub providers: BTreeMap<Label, String>,
     /// The REST API.
     pub api: Api,
     /// The eBPF datapath.

@@ -15,6 +15,7 @@ use crate::config::args::Settings;
 use crate::config::resolve::Addresses;
 use crate::config::{Config, Etcd};
 use crate::ctl::args::Output;
+use crate::status::neighbours;
 use crate::{etcd, wallclock};
 
 /// 2025-01-01 in seconds since the epoch. A clock before that was never set.
@@ -62,6 +63,18 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                     outcomes.push((name, reach_etcd(&cluster).await));
                 }
             }
+            outcomes.extend(neighbours::small_table().map(|why| ("neighbours", Outcome::Warning(why))));
+            outcomes.extend(config.providers.iter().map(|(name, interface)| {
+                (
+                    "providers",
+                    match nix::net::if_::if_nametoindex(interface.as_str()) {
+                        Ok(_) => Outcome::Ok(format!("{name} is on {interface}")),
+                        Err(_) => Outcome::Warning(format!(
+                            "{name} needs the interface {interface:?}, which does not exist"
+                        )),
+                    },
+                )
+            }));
             outcomes.extend(ports::check(&config).await);
             (outcomes, Exit::Refused)
         }

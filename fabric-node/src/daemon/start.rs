@@ -186,6 +186,7 @@ impl Startup<'_> {
             geneve_port: config.underlay.geneve_port,
             strict_vxlan: config.underlay.strict_vxlan,
             connections: config.datapath.connections,
+            providers: config.providers.clone(),
         }
     }
 

@@ -11,6 +11,7 @@ use overlay::view::View;
 
 /// The most guests that a warning names.
 const NAMED_MAX: usize = 50;
+const IPV6_MTU_MIN: u16 = 1280;
 
 /// One warning for each network whose running guests, or whose own `mtu`, exceed what encrypted tunnels carry. Fabric
 /// sets the MTU of namespaces itself.
@@ -29,7 +30,18 @@ pub(crate) fn lowered_mtus(before: &Contents, changes: &[Change], view: impl FnO
         _ => None,
     }));
     let mut warnings = Vec::new();
-    for (network, (spec, _)) in &before.networks {
+    for (network, (spec, _)) in before.networks.iter().filter(|(_, (spec, _))| spec.provider.is_none()) {
+        let needed = IPV6_MTU_MIN + Mtu::TUNNEL_OVERHEAD + Mtu::ENCRYPTION_OVERHEAD;
+        if underlay < needed
+            && changed
+                .get(network)
+                .unwrap_or(&spec)
+                .subnets
+                .iter()
+                .any(|subnet| subnet.ipv6().is_some())
+        {
+            warnings.push(format!("IPv6 may stop working in network {network}: with encryption it needs an underlay MTU of {needed}, but the smallest is {underlay}"));
+        }
         if let Some(mtu) = changed
             .get(network)
             .unwrap_or(&spec)

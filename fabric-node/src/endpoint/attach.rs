@@ -225,7 +225,13 @@ async fn check_move(local: &LocalEndpoints, view: &View, name: &Label, binding: 
     if tokio::time::timeout(SETTLE_TIMEOUT, reached).await.is_err() {
         tracing::debug!(%domain, endpoint = %name, "moved here while the datapath is behind");
     }
-    match local.context.reconcile.check_binding(domain, name, binding).await? {
+    let mut obstacle = local.context.reconcile.check_binding(domain, name, binding).await?;
+    let segment = overlay::compile::networks(view).remove(&view.endpoints[name].spec.network);
+    if let Some(segment) = segment.filter(|segment| segment.services.provider.is_some()) {
+        let check = move |datapath: &mut datapath::Datapath| Ok(datapath.check_network(&segment));
+        obstacle = obstacle.or(local.context.reconcile.with_datapath(check).await?);
+    }
+    match obstacle {
         None => Ok(()),
         Some(why) => Err(ApiError::refused(format!(
             "{domain}/{name} cannot move here and stays where it is: {why}"
@@ -261,7 +267,7 @@ async fn publish(
             body: None,
         });
     }
-    if migrates && !endpoint.learned.0.is_empty() {
+    if migrates && !endpoint.learned.0.is_empty() || endpoint.leased.is_some() {
         writes.push(FactWrite {
             key: Learned::key(name),
             body: Some(endpoint.learned.encode()?),

@@ -26,7 +26,7 @@ pub(crate) fn from_request(how: Attach) -> Result<Binding, ApiError> {
     match &binding {
         Binding::Interface { name } => check_interface(name)?,
         Binding::Namespace { path, .. } => check_namespace(path)?,
-        Binding::Host => {}
+        Binding::Host | Binding::Subport { .. } => {}
     }
     Ok(binding)
 }
@@ -36,6 +36,7 @@ pub(crate) fn describe(binding: &Binding) -> String {
     match binding {
         Binding::Interface { name } => format!("interface {name}"),
         Binding::Namespace { path, interface } => format!("netns {} ({interface})", path.display()),
+        Binding::Subport { domain, trunk } => format!("VLAN {} on {domain}/{}", trunk.vlan.get(), trunk.parent),
         Binding::Host => format!("the host port {HOST_INTERFACE}"),
     }
 }

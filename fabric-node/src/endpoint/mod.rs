@@ -11,7 +11,6 @@ pub(crate) mod binding;
 pub(crate) mod bound;
 mod conntrack;
 pub(crate) mod detach;
-mod link_events;
 pub(crate) mod local;
 pub(crate) mod moves;
 pub(crate) mod placement;

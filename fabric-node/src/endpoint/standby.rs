@@ -16,7 +16,7 @@ use super::local::LocalEndpoints;
 use super::{binding, detach, placement};
 use crate::api::types::error::ApiError;
 use crate::api::types::{Attached, Release};
-use crate::reconcile::directory::Workload;
+use crate::reconcile::directory::{Directory, Workload};
 
 /// Prepares this host for a VM's live migration: programs a standby port and the domain's tables, but does not move the
 /// endpoint here yet.
@@ -26,8 +26,10 @@ pub(super) async fn prepare(
     name: &Label,
     binding: Binding,
 ) -> Result<Attached, ApiError> {
-    let Binding::Interface { name: interface } = binding.clone() else {
-        return Err(ApiError::bad_request("standby requires interface"));
+    let interface = match &binding {
+        Binding::Interface { name } => Some(name.clone()),
+        Binding::Subport { .. } => None,
+        _ => return Err(ApiError::bad_request("standby requires interface")),
     };
     local.require_workload_facts()?;
     let guard = placement::lock(local, domain, name, &binding).await;
@@ -37,7 +39,9 @@ pub(super) async fn prepare(
         .as_ref()
         .filter(|(host, _)| *host == local.membership.id())
     {
-        Some((_, here)) if here.binding == binding => return attach::describe_port(local, &view, name, interface),
+        Some((_, here)) if here.binding == binding => {
+            return attach::describe_port(local, &view, name, interface.unwrap_or_default());
+        }
         Some((_, here)) => {
             return Err(ApiError::refused(format!(
                 "{domain}/{name} is already attached on this host, to {}",
@@ -56,19 +60,28 @@ pub(super) async fn prepare(
         .await?;
     drop(guard);
     if let Err(error) = attach::wait_for_port(local, domain, name, Instant::now() + LOCAL_TIMEOUT).await {
-        detach::release(
-            local,
-            domain,
-            name,
-            &Release {
-                interface: Some(interface),
-            },
-        )
-        .await?;
+        detach::release(local, domain, name, &Release { interface }).await?;
         return Err(error);
     }
     local.precopies.start(domain, name);
-    attach::describe_port(local, &view, name, interface)
+    attach::describe_port(local, &view, name, interface.unwrap_or_default())
+}
+
+/// The ports that move together with one: its parent and all subports.
+pub(crate) fn whole_trunk(directory: &Directory, workload: &Workload) -> Vec<Arc<Workload>> {
+    fn parent(workload: &Workload) -> (&Label, &Label) {
+        match &workload.port.binding {
+            Binding::Subport { domain, trunk } => (domain, &trunk.parent),
+            _ => (&workload.domain, &workload.name),
+        }
+    }
+    let content = directory.read();
+    content
+        .workloads
+        .values()
+        .filter(|other| parent(other) == parent(workload))
+        .cloned()
+        .collect()
 }
 
 /// Completes a live migration: moves the endpoint to this host once the VM has sent a frame on its standby port.

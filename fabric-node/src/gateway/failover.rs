@@ -158,7 +158,7 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> (BTr
                     .filter(|it| matches!(&gateway.nodes[*it], Some(Location::Host(host)) if is_stopped(host)))
                     .collect(),
                 own: gateway.position(),
-                interface: gateway.spec.interface.clone().unwrap_or_default(),
+                interface: gateway.spec.device().unwrap_or_default(),
                 next_hops: gateway.spec.next_hops.to_vec(),
                 addresses: BTreeSet::new(),
                 encryption,

@@ -90,7 +90,7 @@ fn domains(reconcile: &Handle, here: NodeId) -> Vec<Domain> {
             .flat_map(|gateway| gateway.nodes.iter().flatten());
         let gateway_nodes = BTreeSet::from_iter(nodes.filter_map(|location| match location {
             Location::Host(node) => Some(*node),
-            Location::Here | Location::External(_) => None,
+            Location::Here | Location::External(_) | Location::Unknown => None,
         }));
         let mut frontends = domain.edge.balancers.values().flat_map(|balancer| &balancer.frontends);
         if gateway_nodes.is_empty() || frontends.all(|frontend| frontend.network.is_some()) {

@@ -135,7 +135,7 @@ async fn is_dead(store: &ObjectStore, id: &Id) -> bool {
                 .with_datapath(move |it| Ok(it.namespace_has_ended(&domain, &name, &path)));
             ended.await.unwrap_or(false)
         }
-        Some(Binding::Interface { .. } | Binding::Host) => false,
+        Some(Binding::Interface { .. } | Binding::Host | Binding::Subport { .. }) => false,
         None => store
             .views
             .endpoint(&domain, &name)

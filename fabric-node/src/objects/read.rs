@@ -10,8 +10,7 @@ use membership::service::{Mark, Member};
 use overlay::compile::networks;
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::Segment;
-use overlay::object::endpoint::NodeBinding;
-use overlay::object::{Kind, Spec};
+use overlay::object::{EndpointSpec, Kind, Spec};
 use overlay::view::View;
 use overlay::view::workload::Bound;
 use tokio::sync::watch;
@@ -209,9 +208,9 @@ impl<'a> Reader<'a> {
         let endpoint = view.endpoints.get(name).filter(|_| kind == Kind::Endpoint);
         let attachment = endpoint.and_then(|seen| seen.attachment.as_ref());
         let mut conditions = self.conditions(&view.domain, kind, name);
-        if let Some(binding) = endpoint.and_then(|seen| seen.spec.binding.as_ref()) {
+        if let Some(endpoint) = endpoint {
             let host = attachment.map(|(node, _)| *node);
-            self.explain_binding((&view.domain, name), binding, host, &mut conditions);
+            self.explain_binding((&view.domain, name), &endpoint.spec, host, &mut conditions);
         }
         let status = ObjectStatus {
             stamp: rfc3339(shown.stamp),
@@ -253,25 +252,44 @@ impl<'a> Reader<'a> {
     fn explain_binding(
         &self,
         (domain, name): (&Label, &Label),
-        binding: &NodeBinding,
+        spec: &EndpointSpec,
         host: Option<NodeId>,
         conditions: &mut Vec<Condition>,
     ) {
-        let NodeBinding { node, interface, .. } = binding;
-        let not_attached = ConditionReason::NotAttached.name();
-        for condition in conditions.iter_mut().filter(|it| it.reason == not_attached) {
-            condition.message = match binding.host {
-                true => format!("it becomes the host port of {node}"),
-                false => format!("it is attached when interface {interface} exists on {node}"),
-            };
+        let fixed = spec.binding.as_ref().and_then(|binding| binding.fixed_node());
+        let place = fixed.map_or("an allowed host", Label::as_str);
+        let awaited = match (&spec.binding, &spec.trunk) {
+            (Some(binding), _) if binding.host => format!("it becomes the host port of {place}"),
+            (Some(binding), _) => format!("it is attached when interface {} exists on {place}", binding.interface),
+            (None, Some(trunk)) => format!("it is attached with its parent {}", trunk.parent),
+            (None, None) => return,
+        };
+        for condition in conditions
+            .iter_mut()
+            .filter(|condition| condition.reason == ConditionReason::NotAttached.name())
+        {
+            condition.message.clone_from(&awaited);
         }
-        for node in std::iter::once(node).chain(&binding.standby_node) {
-            let Some(member) = self.members.values().find(|it| it.record.name == *node) else {
+        let scope = Scope::Domain(domain.clone());
+        let nodes = match fixed {
+            Some(node) => Vec::from_iter(
+                [node]
+                    .into_iter()
+                    .chain(spec.binding.iter().flat_map(|binding| &binding.standby_node)),
+            ),
+            None => self.store.membership.read(|replica| {
+                replica
+                    .facts_with_key(&scope, &Bound::key(name))
+                    .filter_map(|fact| Some(&self.members.get(&fact.origin)?.record.name))
+                    .collect()
+            }),
+        };
+        for node in nodes {
+            let Some(member) = self.members.values().find(|member| member.record.name == *node) else {
                 let message = format!("spec.binding names {node}, which is not a node of this cluster");
                 conditions.push(Condition::new(ConditionReason::UnknownNode, message));
                 continue;
             };
-            let scope = Scope::Domain(domain.clone());
             let bound = self
                 .store
                 .membership

@@ -70,6 +70,7 @@ impl ClusterCache {
         if hosts_changed {
             let cluster = Cluster {
                 vnis: self.cluster.vnis.clone(),
+                vlans: self.cluster.vlans.clone(),
                 gateway_conflicts: self.cluster.gateway_conflicts.clone(),
                 ..Cluster::of(names, replica.facts(&Scope::System), [], verify)
             };

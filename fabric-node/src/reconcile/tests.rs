@@ -115,6 +115,7 @@ async fn reconciler() -> Arc<Host> {
     let echo: service::CallHandler = Arc::new(|_, request| Box::pin(async { Ok(request) }));
     let membership = Membership::start(config, echo).await.unwrap();
     let kernel = datapath::Config {
+        providers: Default::default(),
         bpffs: "/run/bpf".into(),
         node: membership.id(),
         ipv4,

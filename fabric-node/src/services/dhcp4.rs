@@ -79,6 +79,16 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, message: &[u8]) -> Result
     Ok(Some(envelope.udp(&bytes)))
 }
 
+/// The address that another server's message acknowledges to the workload's own MAC address.
+pub(super) fn acknowledged(workload: &Workload, message: &[u8]) -> Option<Ipv4Addr> {
+    let reply = Request::new(message)
+        .ok()
+        .filter(|reply| reply.opcode() == Opcode::BootReply && reply.hlen() == 6)?;
+    let [kind] = fixed(&reply, OptionCode::MessageType)?;
+    (Type::from(kind) == Type::Ack && reply.chaddr() == workload.port.mac.octets() && !reply.yiaddr().is_unspecified())
+        .then(|| reply.yiaddr())
+}
+
 fn fixed<const N: usize>(request: &Request<'_>, code: OptionCode) -> Option<[u8; N]> {
     request.opts().find(|it| it.code() == code)?.data().try_into().ok()
 }
@@ -113,11 +123,12 @@ fn routes(workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) ->
         .filter(|it| it.via.is_unspecified() || lease.contains(&it.via));
     let default = dhcp.default_route.then(IpNet::default);
     let routed = default.into_iter().chain(workload.port.options.routes.iter().copied());
-    let routed = routed.filter(|_| workload.port.gateways.contains(&server.into()));
+    let gateways = ipv4(&Vec::from_iter(workload.port.gateways.iter().copied())).unwrap_or_default();
+    let gateway = gateways.into_iter().find(|gateway| lease.contains(gateway));
     let all = services
         .map(|address| (IpNet::from(address), Ipv4Addr::UNSPECIFIED))
         .chain(configured.map(|it| (it.prefix.net(), it.via)))
-        .chain(routed.map(|prefix| (prefix, server)));
+        .chain(routed.filter_map(|prefix| Some((prefix, gateway?))));
     let mut seen = HashSet::new();
     let mut routes = Vec::from_iter(all.filter_map(|(prefix, via)| match prefix {
         IpNet::V4(prefix) if seen.insert(prefix) => Some((prefix, via)),

@@ -8,7 +8,6 @@ use dhcproto::v6::{
     StatusCode, UnknownOption,
 };
 use dhcproto::{Decodable as _, Encodable as _, Name};
-use overlay::forwarding::SERVICE_LINK_LOCAL;
 use overlay::object::services::Dhcp;
 
 use super::dhcp4::{LEASE_SECONDS, REBIND_SECONDS, RENEW_SECONDS};
@@ -66,7 +65,7 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, to: Envelope, message: &[
     );
     let envelope = Envelope {
         from_mac: workload.network.mac,
-        from: (SERVICE_LINK_LOCAL, v6::SERVER_PORT).into(),
+        from: (workload.network.services.link_local(), v6::SERVER_PORT).into(),
         to: (to.to.ip(), v6::CLIENT_PORT).into(),
         ..to
     };

@@ -1,20 +1,21 @@
-//! Publishes the shared MAC and IP addresses that local workloads announce.
+//! Publishes the shared MAC and IP addresses that local workloads announce, and their leases from a site's DHCP server.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use datapath::{KIND_NEW_MAC, Punted, ServiceSender};
+use datapath::{KIND_LEASE, KIND_NEW_MAC, Punted, ServiceSender};
 use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use membership::id::Scope;
 use membership::service::FactWrite;
 use overlay::fact::Content as _;
 use overlay::name::Mac;
-use overlay::view::workload::{Announcement, Learned};
+use overlay::view::workload::{Announcement, LEASE, Learned};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::dhcp4;
 use super::ra::{SOURCE_LINK_ADDRESS, option};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
@@ -57,7 +58,8 @@ impl Learners {
     }
 
     pub(super) fn observe(&mut self, workload: Arc<Workload>, punted: &Punted) {
-        let Some(address) = announced(&workload, &punted.frame) else {
+        let read = if punted.kind == KIND_LEASE { leased } else { announced };
+        let Some(address) = read(&workload, &punted.frame) else {
             return;
         };
         let whole = punted.frame.len() == punted.length as usize;
@@ -200,6 +202,13 @@ fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
         port.options.any_mac || port.options.allowed_macs.contains(&mac)
     };
     permitted.then_some((octets, address))
+}
+
+fn leased(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
+    let TransportSlice::Udp(udp) = LaxSlicedPacket::from_ethernet(frame).ok()?.transport? else {
+        return None;
+    };
+    Some((LEASE, Some(dhcp4::acknowledged(workload, udp.payload())?.into())))
 }
 
 fn sender_address(frame: &[u8]) -> Option<IpAddr> {

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_METADATA, KIND_NEW_MAC, KIND_REJECT,
-    KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE, KIND_METADATA, KIND_NEW_MAC,
+    KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -149,8 +149,11 @@ impl Server {
                 .health
                 .deliver(&self.sender, workload.id, &Request::parse(&punted.frame)?)?,
             KIND_REJECT => reject::answer(&self.sender, workload.id, punted),
-            KIND_STANDBY => self.activate(workload),
-            KIND_NEW_MAC | KIND_ANNOUNCEMENT => self.learners.observe(workload, punted),
+            KIND_STANDBY => {
+                let trunk = standby::whole_trunk(&self.directory, &workload);
+                trunk.into_iter().for_each(|port| self.activate(port));
+            }
+            KIND_NEW_MAC | KIND_ANNOUNCEMENT | KIND_LEASE => self.learners.observe(workload, punted),
             KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),
             _ => {}
         }

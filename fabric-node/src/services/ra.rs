@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use datapath::PortId;
 use ipnet::IpNet;
-use overlay::forwarding::SERVICE_LINK_LOCAL;
 use tokio::time::Instant;
 
 use super::dhcp4::LEASE_SECONDS;
@@ -66,7 +65,7 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     let subnets = network.services.subnets.iter().filter_map(|subnet| subnet.ipv6());
     let subnets = subnets.filter(|it| dhcp.serves(it.addr().into()));
     subnets.clone().next()?;
-    let router = if workload.port.gateways.iter().any(IpAddr::is_ipv6) {
+    let router = if workload.port.gateways.iter().any(IpAddr::is_ipv6) && network.services.provider.is_none() {
         ROUTER_SECONDS
     } else {
         0
@@ -133,7 +132,7 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
         MANAGED
     };
     Some(nd(
-        (network.mac, SERVICE_LINK_LOCAL),
+        (network.mac, network.services.link_local()),
         (to_mac, ALL_NODES),
         ADVERTISEMENT,
         [HOP_LIMIT, managed | OTHER_CONFIGURATION, high, low],

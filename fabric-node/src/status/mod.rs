@@ -2,6 +2,7 @@
 
 pub(crate) mod encryption;
 pub(crate) mod fleet;
+pub(crate) mod neighbours;
 pub(crate) mod path_ranking;
 pub(crate) mod quarantined;
 pub(crate) mod report;

@@ -13,9 +13,9 @@ use overlay::forwarding::ConditionReason;
 
 use super::encryption::Report;
 use super::path_ranking::worst_paths;
-use super::quarantined;
 use super::sources::StatusSources;
 use super::unknown::UnknownRecords;
+use super::{neighbours, quarantined};
 use crate::api::types::encryption::PeerEncryption;
 use crate::api::types::{
     Alarm, Audit, ClusterStatus, Condition, Connections, DatapathStatus, Device, Direction, DomainStatus, Drop, Hook,
@@ -72,6 +72,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .map(of_membership)
             .chain(alarms(&applied))
             .chain(pressure)
+            .chain(neighbours::alarm())
             .chain(encryption.alarm(sources))
             .chain(waits.and_then(|waits| cutover_alarm(waits, &applied)))
             .chain(clash_alarms(&sources.views.cluster()))

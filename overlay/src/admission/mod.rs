@@ -78,12 +78,17 @@ pub fn admit(catalogue: &Catalogue, objects: &[Object]) -> Verdicts {
     }
     let (mut vnis, mut externals) = (catalogue.vnis(), catalogue.externals.clone());
     let empty = Contents::default();
+    // The same, with the provider networks that this apply has admitted so far.
+    let mut current = catalogue.clone();
     let mut verdicts = Verdicts::new();
     for (domain, part) in parts {
         let before = catalogue.domain(domain).unwrap_or(&empty);
-        let verdict = admit_domain(domain, before, &part, &vnis, &externals, catalogue);
+        let verdict = admit_domain(domain, before, &part, &vnis, &externals, &current);
         for Change { object, .. } in verdict.iter().flatten() {
             reserve_vni(&mut vnis, object);
+            if matches!(&object.spec, Spec::Network(spec) if spec.provider.is_some()) {
+                current.insert(object.clone(), Stamp::default());
+            }
             if let Spec::Gateway(spec) = &object.spec {
                 if let Some(stored) = before.gateways.get(&object.name) {
                     externals.set(domain, &object.name, stored, false);

@@ -2,6 +2,7 @@ mod addressing;
 mod edge;
 pub(crate) mod large;
 mod routing;
+mod vlan;
 
 use std::net::IpAddr;
 

@@ -60,7 +60,9 @@ impl<'a> ClusterChange<'a> {
         // It determines the default MTU of every network.
         let smallest_mtu = |cluster: &Cluster| cluster.hosts.values().map(|it| it.underlay_mtu).min();
         Self {
-            concerns_all: hosts.contains(&here) || smallest_mtu(before) != smallest_mtu(after),
+            concerns_all: hosts.contains(&here)
+                || before.vlans != after.vlans
+                || smallest_mtu(before) != smallest_mtu(after),
             before,
             after,
             hosts,

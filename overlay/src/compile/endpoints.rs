@@ -63,11 +63,14 @@ impl CompiledEndpoint<'_> {
         let binding = attachment
             .map(|it| &it.binding)
             .or_else(|| self.endpoint_view.standby.get(&here))?;
+        // The workload's DHCP client configures a lease.
+        let mut addresses = self.addresses.clone();
+        addresses.retain(|address, _| Some(*address) != self.endpoint_view.leased);
         Some(Port {
             network: self.network.clone(),
             vni: self.vni,
             mac: self.mac,
-            addresses: self.addresses.clone(),
+            addresses,
             gateways: BTreeSet::new(),
             binding: binding.clone(),
             options: PortOptions {
@@ -250,7 +253,7 @@ fn add_claimed_addresses<'a>(
     taken: &mut AddressOwners<'a>,
     report: &mut Report,
 ) {
-    for &address in &seen.claimed {
+    for &address in seen.claimed.iter().chain(&seen.leased) {
         let network = view.networks.get(endpoint.network);
         let network = network.filter(|it| it.spec.is_assignable(address));
         let Some(subnet) = network.and_then(|it| it.spec.subnet_of(address)) else {

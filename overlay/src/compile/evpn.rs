@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::endpoints::CompiledEndpoint;
 use super::ruleset::Selectors;
 use crate::forwarding::{FdbEntry, Forwarding, Location, Stretch};
-use crate::object::evpn::Evpn;
+use crate::object::endpoint::Labels;
 use crate::types::name::{EndpointName, Mac};
 use crate::view::View;
 use crate::view::evpn::EvpnRoutes;
@@ -53,12 +53,16 @@ pub(super) fn add(
                 let addresses = machine.addresses.iter().copied();
                 let entry = FdbEntry {
                     addresses: addresses.filter(|it| spec.accepts(*it) && taken.insert(*it)).collect(),
-                    ..fdb_entry(spec, selectors, Some(*mac), machine.vtep)
+                    ..fdb_entry(&spec.labels, selectors, Some(*mac), Location::External(machine.vtep))
                 };
                 forwarding.stations.insert((vni, *mac), entry);
                 vteps.insert(machine.vtep);
             }
         }
+        forwarding.stations.insert(
+            (vni, Mac::MACHINES),
+            fdb_entry(&spec.labels, selectors, None, Location::Unknown),
+        );
         let detached = admitted
             .iter()
             .filter(|(_, it)| it.vni == vni && !forwarding.stations.contains_key(&(vni, it.mac)));
@@ -79,17 +83,17 @@ pub(super) fn add(
 }
 
 /// The FDB entry of a machine, without addresses.
-pub(crate) fn fdb_entry(spec: &Evpn, selectors: &Selectors, mac: Option<Mac>, vtep: Ipv4Addr) -> FdbEntry {
+pub(super) fn fdb_entry(labels: &Labels, selectors: &Selectors, mac: Option<Mac>, place: Location) -> FdbEntry {
     let suffix = mac.map_or_else(|| "machine".into(), |it| it.to_string().replace(':', ""));
     FdbEntry {
         endpoint: format!("external-{suffix}")
             .parse()
             .expect("it has only letters, digits and a hyphen"),
-        place: Location::External(vtep),
+        place,
         addresses: BTreeSet::new(),
         prefixes: BTreeSet::new(),
-        identity: spec.labels.identity(),
-        groups: selectors.groups(&spec.labels),
+        identity: labels.identity(),
+        groups: selectors.groups(labels),
         sharing: None,
     }
 }

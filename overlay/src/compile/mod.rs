@@ -9,11 +9,12 @@ mod chains;
 pub mod dependencies;
 mod edge;
 mod endpoints;
-pub(crate) mod evpn;
+mod evpn;
 mod host_ports;
 pub mod incremental;
 mod overlaps;
 pub(crate) mod policies;
+mod provider;
 mod routers;
 pub(crate) mod ruleset;
 mod segments;
@@ -105,6 +106,7 @@ fn compile_part(
         domain: view.domain.clone(),
         default_policy: policies.default,
         connection_quota: view.spec.quota.connections,
+        dscp: view.spec.dscp,
         encapsulation: view.spec.encapsulation,
         encryption: view.spec.encryption,
         routers,
@@ -119,6 +121,7 @@ fn compile_part(
         stations,
         conditions: report.finish(),
     };
+    provider::add_machines(&policies.selectors, &mut forwarding);
     evpn::add(view, &admitted, &policies.selectors, &mut forwarding);
     forwarding
 }
@@ -156,6 +159,7 @@ fn ports(
         let mut port = endpoint.port(here)?;
         port.gateways = router_addresses(endpoint, segments);
         let segment = segments.applied.get(endpoint.network)?;
+        port.gateways.extend(provider::gateways(&segment.services, &port));
         port.options.no_default_route = segment.services.dhcp.as_ref().is_some_and(|it| !it.default_route);
         if let Some(router) = &segment.router {
             let router = routers.get(router)?;
@@ -268,7 +272,7 @@ fn reachable(view: &View, endpoint: &EndpointName, host: NodeId, here: NodeId, r
 fn hosts(view: &View, stations: &BTreeMap<(Vni, Mac), FdbEntry>, edge: &Edge) -> BTreeMap<NodeId, Vtep> {
     let there = stations.values().filter_map(|station| match station.place {
         Location::Host(host) => Some((host, view.hosts.get(&host)?.clone())),
-        Location::Here | Location::External(_) => None,
+        Location::Here | Location::External(_) | Location::Unknown => None,
     });
     there
         .chain(

@@ -38,6 +38,9 @@ pub(super) fn connect_networks(view: &View, segments: &mut Segments, report: &mu
                     let (network, other) = (network.clone(), other.clone());
                     report.router(name, &Cause::NetworkJoined { network, other });
                 }
+                None if segment.services.provider.is_some() => {
+                    report.router(name, &Cause::RoutedProvider(network.clone()))
+                }
                 None => segment.router = Some(name.clone()),
             }
         }

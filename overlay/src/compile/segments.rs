@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use crate::forwarding::condition::{Cause, Report};
 use crate::forwarding::{Segment, Services};
+use crate::object::domain::Encryption;
 use crate::object::kinds::network::UnknownUnicast;
 use crate::types::name::{Mtu, NetworkName, Vni};
 use crate::types::subnet::Subnet;
+use crate::view::vni::Owner;
 use crate::view::{NetworkView, View};
 
 /// The underlay MTU assumed until a host publishes its own.
@@ -55,18 +57,31 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
         match resolve_vni(view, network, &numbers) {
             Ok(vni) => {
                 numbers.insert(vni, name);
-                let mtu = network.spec.mtu.unwrap_or_else(|| Mtu::for_underlay(smallest));
-                check_mtu(view, name, mtu, report);
+                let mtu = match network.spec.provider {
+                    Some(_) => network.spec.mtu.map_or(DEFAULT_UNDERLAY_MTU, Mtu::get),
+                    None => {
+                        let mtu = network.spec.mtu.unwrap_or_else(|| Mtu::for_underlay(smallest));
+                        check_mtu(view, name, mtu, report);
+                        mtu.get()
+                    }
+                };
                 let segment = Segment {
                     vni,
-                    mtu: mtu.get(),
+                    mtu,
                     router: None,
                     flood: network.spec.unknown_unicast == UnknownUnicast::Flood,
                     members: BTreeSet::new(),
                     conntrack_zone: 0,
                     stretch: None,
                     services: Arc::new(Services {
-                        unrouted_subnets: network.spec.unrouted_subnets.to_vec(),
+                        unrouted_subnets: network
+                            .spec
+                            .subnets
+                            .iter()
+                            .copied()
+                            .filter(|subnet| !network.spec.is_routed(*subnet))
+                            .collect(),
+                        provider: network.spec.provider.as_deref().cloned(),
                         metadata: network.spec.metadata.as_deref().filter(|it| it.enabled).cloned(),
                         subnets: network.spec.subnets.to_vec(),
                         router_addresses: network.spec.router_addresses.to_vec(),
@@ -86,7 +101,7 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
     }
 }
 
-/// The VNI of a network, if no older one has it.
+/// The VNI of a network, unless the network must not be applied.
 fn resolve_vni(view: &View, network: &NetworkView, numbers: &BTreeMap<Vni, &NetworkName>) -> Result<Vni, Cause> {
     let vni = network.spec.vni.ok_or(Cause::NoVni)?;
     if let Some((domain, other, vni)) = &network.vni_taken_by {
@@ -95,6 +110,12 @@ fn resolve_vni(view: &View, network: &NetworkView, numbers: &BTreeMap<Vni, &Netw
             network: other.clone(),
             vni: *vni,
         });
+    }
+    if let Some(Owner { domain, network, .. }) = network.vlan_taken_by.clone() {
+        return Err(Cause::VlanConflict { domain, network });
+    }
+    if network.spec.provider.is_some() && view.spec.encryption == Encryption::Required {
+        return Err(Cause::UnencryptedProvider);
     }
     match numbers.get(&vni) {
         Some(other) => Err(Cause::VniConflict {

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::endpoints::CompiledEndpoint;
 use crate::forwarding::Route;
 use crate::forwarding::edge::Edge;
-use crate::forwarding::{Router, SERVICE_LINK_LOCAL, SERVICE_LINK_LOCAL_V4, Segment, Zone};
+use crate::forwarding::{Router, SERVICE_LINK_LOCAL_V4, Segment, Zone};
 use crate::types::address::router_mac;
 use crate::types::name::{DomainName, EndpointName, NetworkName, RouterName};
 use crate::view::View;
@@ -46,7 +46,7 @@ pub(super) fn add_addresses(
         });
         let addresses = router.addresses.entry(network.clone()).or_default();
         // The router also answers for load balancers, and routes their packets back into the network.
-        let link_local = [SERVICE_LINK_LOCAL.into(), SERVICE_LINK_LOCAL_V4.into()];
+        let link_local = [services.link_local().into(), SERVICE_LINK_LOCAL_V4.into()];
         let single = link_local.iter().chain(services.metadata_addresses()).chain(&balanced);
         addresses.extend(single.map(|it| (*it, IpNet::from(*it).prefix_len())));
         let routed = services

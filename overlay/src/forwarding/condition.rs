@@ -35,6 +35,14 @@ pub(crate) enum Cause {
         "VNI {vni} belongs to network {domain}/{network}, which is older: its traffic is dropped; apply this network again without spec.vni to give it another one"
     )]
     VniConflict { domain: Label, network: Label, vni: Vni },
+    #[error(
+        "its VLAN belongs to network {domain}/{network}, which is older: its traffic is dropped; choose another VLAN"
+    )]
+    VlanConflict { domain: Label, network: Label },
+    #[error("a provider network cannot be encrypted, which the domain requires: its traffic is dropped")]
+    UnencryptedProvider,
+    #[error("{0} is a provider network, which the site's own router serves; remove it from spec.networks")]
+    RoutedProvider(Label),
     #[error("{mine} overlaps {other} of network {network}, which is older; remove one of them")]
     SubnetOverlap {
         mine: Subnet,
@@ -175,6 +183,9 @@ impl Cause {
             Self::DefaultRouteTaken(_) => ConditionReason::RouteShadowed,
             Self::NoSubnetOrPool(_) => ConditionReason::AddressOutside,
             Self::VniConflict { .. } => ConditionReason::VniConflict,
+            Self::VlanConflict { .. } => ConditionReason::VlanConflict,
+            Self::UnencryptedProvider => ConditionReason::NotEncrypted,
+            Self::RoutedProvider(_) => ConditionReason::NetworkJoined,
             Self::SubnetOverlap { .. } => ConditionReason::SubnetOverlap,
             Self::MtuTooLarge { .. } => ConditionReason::MtuTooLarge,
             Self::NoNetwork(_) => ConditionReason::NoNetwork,

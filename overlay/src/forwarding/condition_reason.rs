@@ -44,6 +44,7 @@ reasons! {
     // Networks
     NoVni: OwnDomain,
     VniConflict: OtherDomain(OLDER_OBJECT),
+    VlanConflict: OtherDomain("an older network has its VLAN; ask an admin"),
     SubnetOverlap: OwnDomain,
     MtuTooLarge: OwnDomain,
     EvpnNotReady: OwnDomain,

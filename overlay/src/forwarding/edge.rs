@@ -211,12 +211,13 @@ impl Gateway {
     #[must_use]
     pub fn failover_group(&self) -> u64 {
         let hops: Vec<String> = self.spec.next_hops.iter().map(ToString::to_string).collect();
+        let device = self.spec.device();
         let parts = self
             .spec
             .nodes
             .iter()
             .map(Label::as_str)
-            .chain(self.spec.interface.iter().chain(&hops).map(String::as_str));
+            .chain(device.iter().chain(&hops).map(String::as_str));
         Hash::of("uplink", &Vec::from_iter(parts)).to_u64()
     }
 }

@@ -27,6 +27,7 @@ pub use self::workload::{
 };
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;
+use crate::object::dscp::Dscp;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation, Encryption};
 use crate::object::kinds::evpn::Evpn;
 pub use crate::object::kinds::policy::Action;
@@ -73,6 +74,8 @@ pub struct Forwarding {
     pub chains: chain::Chains,
     /// The most established connections that the domain may have on this host.
     pub connection_quota: Option<u32>,
+    /// The DSCP of its tunnels' outer headers.
+    pub dscp: Option<Dscp>,
 }
 
 impl Forwarding {
@@ -89,6 +92,7 @@ impl Forwarding {
             encapsulation: self.encapsulation,
             encryption: self.encryption,
             connection_quota: self.connection_quota,
+            dscp: self.dscp,
             domain: self.domain.clone(),
             networks: self.networks.clone(),
             routers: self.routers.clone(),
@@ -325,6 +329,8 @@ pub enum Location {
     Host(NodeId),
     /// Behind this external VTEP.
     External(Ipv4Addr),
+    /// Anywhere on a provider network's VLAN, or behind any external VTEP. Only the entry [`Mac::MACHINES`] has it.
+    Unknown,
 }
 
 /// Why an object is not fully applied.

@@ -13,6 +13,7 @@ use crate::object::kinds::load_balancer::ServiceProtocol;
 use crate::object::kinds::metadata::{InstanceMetadata, MetadataService};
 use crate::object::kinds::network::PacketRate;
 use crate::object::kinds::services::{Dhcp, Dns, DnsName, Record};
+use crate::object::vlan::Provider;
 use crate::types::name::{EndpointName, Mac, Vni};
 use crate::types::subnet::Subnet;
 
@@ -37,16 +38,27 @@ pub struct Services {
     pub metadata: Option<MetadataService>,
     /// The limit on each endpoint's BUM frames, unless it is the default.
     pub multicast_rate: Option<PacketRate>,
+    /// Set on a provider network.
+    pub provider: Option<Provider>,
 }
 
 impl Services {
+    /// The source of router advertisements and DHCPv6 replies. A site's router often has [`SERVICE_LINK_LOCAL`] itself.
+    #[must_use]
+    pub fn link_local(&self) -> Ipv6Addr {
+        match self.provider {
+            Some(_) => Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0xfab, 1),
+            None => SERVICE_LINK_LOCAL,
+        }
+    }
+
     /// Where DHCP and DNS answer in one of the subnets: at its router address, or else at a link-local one.
     #[must_use]
     pub fn address(&self, subnet: Subnet) -> IpAddr {
         match (self.unrouted_subnets.contains(&subnet), subnet.net()) {
             (false, _) => subnet.router_address_among(&self.router_addresses),
             (true, IpNet::V4(_)) => SERVICE_LINK_LOCAL_V4.into(),
-            (true, IpNet::V6(_)) => SERVICE_LINK_LOCAL.into(),
+            (true, IpNet::V6(_)) => self.link_local().into(),
         }
     }
 

@@ -27,13 +27,12 @@ impl Content {
     fn of(field: &str) -> Self {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
-            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" | "intercept" => {
-                Self::Address
-            }
+            | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" | "intercept"
+            | "gateways" | "dhcpServers" => Self::Address,
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
             | "allowedAddresses" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
-            | "in" | "out" => Self::Reference,
+            | "in" | "out" | "parent" => Self::Reference,
             _ => Self::Other,
         }
     }

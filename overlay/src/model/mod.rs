@@ -1,7 +1,8 @@
 //! The reference forwarding model: a specification of the eBPF datapath in plain Rust, over [`Forwarding`]s. Packet
 //! tests give the same packet to both and compare the results, so the model shares no code with the datapath. It is not
 //! optimized, and omits maps, caches, quotas, GSO (a GSO packet counts as its segments) and underlay next hops. Time is
-//! passed in as `now`, measured from any fixed start.
+//! passed in as `now`, measured from any fixed start. It also omits what `tests/sites` checks with real stacks: the outer DSCP, MSS
+//! clamping, and the fragmentation of routed packets without DF.
 //!
 //! Each section below lists one stage's checks in order, and the first that matches decides. Code and tests refer to a
 //! check by its ID, such as P9. A name after an arrow is a drop [`Reason`].
@@ -199,6 +200,19 @@
 //! TA checks tunnelled ARP. A1 and A2 apply. The sender hardware address differs from the inner source MAC, or that FDB
 //! entry may not use the sender IP address (S, with probes exempt as in A4) → `wrong_vtep`. A reply or announcement for
 //! an address with an exact owner → `gratuitous`.
+//!
+//! # V: provider networks
+//!
+//! * V1: A *machine* is any MAC address outside the FDB. It has the provider's labels, or none if its IP address has an exact owner.
+//! * V2: A workload's frame for a machine or a remote endpoint goes to the VLAN. So does one copy of a flooded frame.
+//! * V3: ARP and ND pass anti-spoofing, and are forwarded unless they ask for the router. RARP passes L1.
+//! * V4: DHCP replies, router advertisements, and MLD, router solicitations and DHCP requests to a group MAC follow section L.
+//!   Those DHCP requests may have any source address.
+//! * V5: From the VLAN, a frame that is not for a local endpoint or a group MAC passes to the host.
+//! * V6: Its source MAC is local → `source_mac`; with a group MAC it is ignored. It has a second tag → `ether_type`.
+//! * V7: An ARP request goes only to the exact owner of its target, or to all if that is in an allowed prefix. RARP is ignored.
+//! * V8: A DHCP reply in a network with `dhcp` → `rogue_server`. The messages of V4, ND and redirects bypass rules.
+//! * V9: A remote endpoint fails section S → `source_address`. Otherwise T13 and later apply, and anyone may send an ICMP error.
 //!
 //! # Q: source anti-spoofing of routed frames from a tunnel
 //!
@@ -403,6 +417,7 @@ pub(crate) mod local;
 pub mod nat;
 pub(crate) mod parse;
 mod port;
+mod provider;
 pub mod reason;
 pub(crate) mod stage;
 pub mod trace;
@@ -421,7 +436,7 @@ use self::local::icmp_error::Limits;
 use self::port::Sender;
 use self::stage::admission::HostState;
 use self::stage::fragment::EntryPoint;
-use crate::types::name::{DomainName, EndpointName, Mac};
+use crate::types::name::{DomainName, EndpointName, Mac, Vni};
 
 pub use self::parse::outer::Tunnelled;
 pub use account::{Account, Audit};
@@ -553,6 +568,29 @@ impl Model {
             return Verdict::dropped(Reason::UnknownVtep);
         };
         tunnel::from_tunnel(host, memory, tunnelled, now).unwrap_or_else(Verdict::dropped)
+    }
+
+    /// Processes an untagged frame from the VLAN of the provider network with this VNI.
+    #[must_use]
+    pub fn from_vlan(&mut self, host: NodeId, vni: Vni, frame: &[u8], now: Duration) -> Verdict {
+        let memory = self.states.entry(host).or_default();
+        memory.account = Account::default();
+        let Some((host, domain)) = self
+            .hosts
+            .get(&host)
+            .and_then(|host| Some((host, host.domain_of_vni(vni)?)))
+        else {
+            return Verdict::Pass;
+        };
+        memory.account.owner = Some((domain.domain.clone(), None));
+        tunnel::Arrival {
+            host,
+            domain,
+            vni,
+            tunnelled: None,
+        }
+        .receive_from_vlan(memory, frame, now)
+        .unwrap_or_else(Verdict::dropped)
     }
 }
 

@@ -16,7 +16,7 @@ use super::stage::fragment::EntryPoint;
 use super::stage::owner::{self, Owner, SenderKey};
 use super::stage::policy::End;
 use super::stage::route::{self, Forwarded, Routed};
-use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_multicast_mac};
+use super::{ARP, ETHERNET, Host, Ingress, Reason, Verdict, is_multicast_mac, provider};
 use crate::forwarding::{FdbEntry, Forwarding, Location, Port, Segment};
 use crate::types::name::Mac;
 
@@ -102,6 +102,12 @@ impl<'a> Sender<'a> {
         station.is_some_and(|(_, station)| station.place != Location::Here)
     }
 
+    /// The FDB entry for all machines, on a provider network.
+    pub(super) fn machines(&self) -> Option<&'a FdbEntry> {
+        self.segment().ok()?.services.provider.as_ref()?;
+        self.domain.stations.get(&(self.port.vni, Mac::MACHINES))
+    }
+
     fn segment(&self) -> Result<&'a Segment, Reason> {
         let segment = self.domain.networks.get(&self.port.network);
         segment
@@ -127,15 +133,20 @@ impl<'a> Sender<'a> {
         if flood::is_vlan_tag(ether_type) {
             return Err(Reason::EtherType.into());
         }
-        let packet = &frame[ETHERNET..];
+        let (packet, is_provider) = (&frame[ETHERNET..], self.machines().is_some());
         if ether_type == ARP {
             let answer = arp::answer(self, segment.flood, destination, packet)?;
             return answer.map_or_else(|| self.forward_without_rules(memory, segment, frame), Ok);
         }
         let Some(ip) = Ip::of(ether_type, packet)? else {
-            flood::check_non_ip(self.domain)?;
+            if ether_type != provider::RARP || !is_provider {
+                flood::check_non_ip(self.domain)?;
+            }
             return self.forward_without_rules(memory, segment, frame);
         };
+        if is_provider && provider::is_dhcp_request(&ip, destination) {
+            return self.forward_without_rules(memory, segment, frame);
+        }
         self.check_source(&ip, destination)?;
         if ip
             .transport()
@@ -148,10 +159,13 @@ impl<'a> Sender<'a> {
             let answer = nd::answer(self, segment.flood, destination, &ip, message)?;
             return answer.map_or_else(|| self.forward_without_rules(memory, segment, frame), Ok);
         }
+        if is_provider && provider::is_link_control(&ip, destination) {
+            return self.forward_without_rules(memory, segment, frame);
+        }
         let entry_point = EntryPoint::Port(self.ingress.endpoint.clone());
         let group = is_multicast_mac(destination);
         let checked = CheckedPacket::check(memory, self.domain, entry_point, (&ip, group), now)?;
-        if group || (segment.flood && self.is_unknown(destination)) {
+        if group || (segment.flood && !is_provider && self.is_unknown(destination)) {
             return self.flood_ip(memory, &checked, segment, frame);
         }
         let onward = match self.route_or_switch(&checked, segment, destination, frame)? {
@@ -191,6 +205,13 @@ impl<'a> Sender<'a> {
         if let Some(router) = router.filter(|router| router.mac.octets() == destination) {
             return route::route(self, router, packet, frame);
         }
+        if let Some(station) = self.machines().filter(|_| self.is_unknown(destination)) {
+            return Ok(Routed::Forward(Forwarded {
+                segment,
+                station,
+                frame: frame.to_vec(),
+            }));
+        }
         let station = owner::fdb_lookup(self.domain, vni, destination).filter(|_| self.own_mac(destination).is_none());
         let (mac, station) = station.ok_or(Reason::UnknownDestination)?;
         if owner::has_other_owner(self.domain, vni, Some(mac), packet.ip.destination) {
@@ -213,7 +234,10 @@ impl<'a> Sender<'a> {
         };
         let destination = End {
             address: ip.destination,
-            groups: &onward.station.groups,
+            groups: match onward.station.place {
+                Location::Unknown => provider::machine_groups(self.domain, self.port.vni, ip.destination),
+                _ => &onward.station.groups,
+            },
             evaluated: onward.station.place == Location::Here,
         };
         packet.admit(memory, self.fdb_key(), source, destination)
@@ -239,6 +263,13 @@ impl<'a> Sender<'a> {
         station: &FdbEntry,
         frame: Vec<u8>,
     ) -> Result<Verdict, Rejection> {
+        if self.machines().is_some() && station.place != Location::Here {
+            return Ok(Verdict::Vlan {
+                vni: segment.vni,
+                endpoints: Default::default(),
+                frame,
+            });
+        }
         let Location::Host(to) = station.place else {
             return Ok(Verdict::Deliver {
                 domain: self.domain.domain.clone(),

@@ -1,6 +1,6 @@
 //! Processes packets from a tunnel (checks T).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::stage::owner::{self, NO_GROUPS, SenderKey, longest_match};
 use super::stage::policy::End;
 use super::stage::{origin, rewrite};
 use super::{ARP, ETHERNET, Host, Reason, Tunnelled, Verdict, is_multicast_mac};
-use crate::forwarding::{FdbEntry, Forwarding, Location, Route, Segment};
+use crate::forwarding::{FdbEntry, Forwarding, Group, Location, Route, Segment};
 use crate::object::kinds::domain::Encapsulation;
 use crate::types::name::{Mac, Vni};
 
@@ -48,12 +48,13 @@ impl Origin {
     }
 }
 
-/// A tunnel packet with its receiving host, domain and VNI.
-struct Arrival<'a> {
-    host: &'a Host,
-    domain: &'a Forwarding,
-    vni: Vni,
-    tunnelled: &'a Tunnelled<'a>,
+/// A frame from another host or machine, with its receiving host, domain and VNI.
+pub(super) struct Arrival<'a> {
+    pub(super) host: &'a Host,
+    pub(super) domain: &'a Forwarding,
+    pub(super) vni: Vni,
+    /// `None` on a provider network.
+    pub(super) tunnelled: Option<&'a Tunnelled<'a>>,
 }
 
 pub(super) fn from_tunnel(
@@ -94,7 +95,7 @@ pub(super) fn from_tunnel(
         host,
         domain: domain.ok_or(Reason::UnknownVni)?,
         vni,
-        tunnelled,
+        tunnelled: Some(tunnelled),
     };
     memory.account.owner = Some((arrival.domain.domain.clone(), None));
     arrival.receive(memory, frame, now)
@@ -141,7 +142,10 @@ impl Arrival<'_> {
         let entry_point = EntryPoint::Tunnel(self.vni);
         let checked = CheckedPacket::check(memory, self.domain, entry_point, (&ip, group), now)?;
         let Some((mac, station)) = self.receiver(memory, destination)? else {
-            return self.flood_ip(memory, &origin, &checked, frame);
+            let groups = self
+                .sender_key(&origin, ip.source)
+                .map_or(&NO_GROUPS, |sender| sender.groups(self.domain));
+            return self.flood_ip(memory, groups, &checked, frame);
         };
         if owner::has_other_owner(self.domain, self.vni, Some(mac), ip.destination)
             && !self.is_routed_to_next_hop(&origin, &ip)
@@ -165,10 +169,10 @@ impl Arrival<'_> {
     }
 
     /// Floods an IP packet to the local ports whose ingress rules allow it (T13).
-    fn flood_ip(
+    pub(super) fn flood_ip(
         &self,
         memory: &mut HostState,
-        origin: &Origin,
+        groups: &BTreeSet<Group>,
         packet: &CheckedPacket<'_>,
         frame: &[u8],
     ) -> Result<Verdict, Reason> {
@@ -181,10 +185,10 @@ impl Arrival<'_> {
         }
         packet.expect_replies(memory, frame);
         packet.record_fragment(memory);
-        let sender_key = self.sender_key(origin, ip.source);
+
         let source = End {
             address: ip.source,
-            groups: sender_key.map_or(&NO_GROUPS, |sender_key| sender_key.groups(self.domain)),
+            groups,
             evaluated: false,
         };
         memory.account.length = ip.packet.len();
@@ -192,7 +196,7 @@ impl Arrival<'_> {
     }
 
     /// Delivers or floods a frame that bypasses policy rules: non-IP, ARP or ND.
-    fn forward_without_rules(
+    pub(super) fn forward_without_rules(
         &self,
         memory: &mut HostState,
         destination: [u8; 6],
@@ -228,7 +232,7 @@ impl Arrival<'_> {
         })
     }
 
-    fn deliver(&self, station: &FdbEntry, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Verdict, Reason> {
+    pub(super) fn deliver(&self, station: &FdbEntry, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Verdict, Reason> {
         Ok(Verdict::Deliver {
             domain: self.domain.domain.clone(),
             endpoint: station.endpoint.clone(),
@@ -239,7 +243,7 @@ impl Arrival<'_> {
     /// Propagates the outer ECN field to the inner frame (T20).
     fn propagate_ecn(&self, frame: &[u8], ip: Option<&Ip<'_>>) -> Result<Vec<u8>, Reason> {
         let Some(ip) = ip else { return Ok(frame.to_vec()) };
-        let ecn = decapsulated(ip.ecn, self.tunnelled.ecn).ok_or(Reason::Ecn)?;
+        let ecn = decapsulated(ip.ecn, self.tunnelled.map_or(NOT_ECT, |outer| outer.ecn)).ok_or(Reason::Ecn)?;
         Ok(if ecn == ip.ecn {
             frame.to_vec()
         } else {
@@ -248,7 +252,7 @@ impl Arrival<'_> {
     }
 
     /// The local FDB entry for a destination MAC address, or `None` if the frame is flooded.
-    fn receiver(&self, memory: &mut HostState, mac: [u8; 6]) -> Result<Option<(Mac, &FdbEntry)>, Reason> {
+    pub(super) fn receiver(&self, memory: &mut HostState, mac: [u8; 6]) -> Result<Option<(Mac, &FdbEntry)>, Reason> {
         if is_multicast_mac(mac) {
             return Ok(None);
         }
@@ -263,7 +267,7 @@ impl Arrival<'_> {
         }
     }
 
-    fn segment(&self) -> Option<&Segment> {
+    pub(super) fn segment(&self) -> Option<&Segment> {
         self.domain.networks.values().find(|segment| segment.vni == self.vni)
     }
 
@@ -325,8 +329,10 @@ impl Arrival<'_> {
 
     fn sent_by(&self, place: Location) -> bool {
         match place {
-            Location::Here | Location::External(_) => false,
-            Location::Host(node) => self.host.hosts_at(self.tunnelled.source).any(|at| at == node),
+            Location::Here | Location::External(_) | Location::Unknown => false,
+            Location::Host(node) => self
+                .tunnelled
+                .is_some_and(|outer| self.host.hosts_at(outer.source).any(|at| at == node)),
         }
     }
 }

@@ -43,6 +43,13 @@ pub enum Verdict {
         encapsulation: Encapsulation,
         frame: Vec<u8>,
     },
+    /// Sent on a provider network's VLAN.
+    Vlan {
+        vni: Vni,
+        /// Endpoints of this host that get a copy too.
+        endpoints: BTreeSet<EndpointName>,
+        frame: Vec<u8>,
+    },
     /// A reply is sent to the port that the packet came from.
     Reply(Vec<u8>),
     Drop {

@@ -51,7 +51,9 @@ fn acquires_nothing_new(before: &Spec, after: &Spec) -> bool {
 }
 
 fn network_acquires_nothing(before: &NetworkSpec, after: &NetworkSpec) -> bool {
-    before.vni == after.vni && after.subnets.iter().all(|subnet| before.subnets.contains(subnet))
+    before.vni == after.vni
+        && before.vlan() == after.vlan()
+        && after.subnets.iter().all(|subnet| before.subnets.contains(subnet))
 }
 
 fn endpoint_acquires_nothing(before: &EndpointSpec, after: &EndpointSpec) -> bool {
@@ -121,6 +123,7 @@ mod tests {
     #[test]
     fn carried_timestamp_is_capped_at_write_time() {
         let spec = Spec::Network(NetworkSpec {
+            provider: None,
             description: Default::default(),
             subnets: vec!["10.0.0.0/24".parse().unwrap()].try_into().unwrap(),
             vni: None,

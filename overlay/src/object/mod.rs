@@ -36,6 +36,7 @@ pub use self::kinds::network::NetworkSpec;
 pub use self::kinds::policy::SecurityPolicySpec;
 pub use self::kinds::router::RouterSpec;
 pub use self::kinds::services;
+pub use self::kinds::{dscp, vlan};
 pub use error::SpecError;
 pub(crate) use table::kind_table;
 pub use table::{Info, Kind, Spec};

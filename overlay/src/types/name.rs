@@ -163,6 +163,9 @@ impl fmt::Display for Mtu {
 pub struct Mac([u8; 6]);
 
 impl Mac {
+    /// The key of the FDB entry that stands for a network's unknown machines. No interface has this address.
+    pub const MACHINES: Self = Self([0; 6]);
+
     /// Turns six bytes into a locally administered unicast address (IEEE 802c: first octet x2, x6, xa, xe).
     pub(crate) fn locally_administered([first, b, c, d, e, f]: [u8; 6]) -> Self {
         Self([(first & 0xfc) | 0x02, b, c, d, e, f])

@@ -14,9 +14,11 @@ use membership::replica::Replica;
 
 use super::edge::{self, ExternalOwner};
 use super::fact::{Content, FactKind, TunnelClaim, Vtep};
+use super::vlan;
 use super::vni::{Owner, Owners};
 use crate::object::age::acquired_at;
-use crate::object::{Kind, Spec};
+use crate::object::vlan::ProviderVlan;
+use crate::object::{Kind, NetworkSpec, Spec};
 use crate::types::address::tunnel_claim_key;
 use crate::types::name::Vni;
 
@@ -30,6 +32,8 @@ pub struct Cluster {
     pub names: BTreeMap<NodeId, Label>,
     /// The network that owns each VNI. Views need only the VNIs that several networks have.
     pub vnis: Owners,
+    /// The owner of each VLAN that several networks have.
+    pub vlans: BTreeMap<ProviderVlan, Owner>,
     /// Tunnel and advertised addresses of all nodes.
     pub addresses: Arc<BTreeSet<IpAddr>>,
     /// Gateways, by domain and name, that lose an external address to an older one.
@@ -56,12 +60,14 @@ impl Cluster {
         );
         let gateway_conflicts = edge::conflicts(intents.iter().filter_map(|it| edge::gateway(it)));
         let (hosts, clashes) = resolve_vteps(system, verify);
+        let vlans = vlan::contested(intents.iter().copied().filter_map(vlan::requested));
         let vnis = Owners::of(intents.into_iter().filter_map(owner));
         Self {
             hosts,
             clashes,
             names,
             vnis,
+            vlans,
             addresses,
             gateway_conflicts,
         }
@@ -165,6 +171,10 @@ fn vtep(fact: &Fact) -> Option<(Stamp, NodeId, Vtep)> {
 }
 
 pub(super) fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
+    network(intent).and_then(|(spec, owner)| Some((spec.vni?, owner)))
+}
+
+pub(super) fn network(intent: &Intent) -> Option<(NetworkSpec, Owner)> {
     let Scope::Domain(domain) = &intent.scope else {
         return None;
     };
@@ -175,7 +185,7 @@ pub(super) fn owner(intent: &Intent) -> Option<(Vni, Owner)> {
         return None;
     };
     Some((
-        spec.vni?,
+        spec,
         Owner {
             stamp: acquired_at(intent),
             domain: domain.clone(),

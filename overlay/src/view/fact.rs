@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use membership::claim::Claim;
 use membership::hlc::Stamp;
+use membership::id::Label;
 use membership::record::{Body, Key};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use super::fact_kind::{FactKind, Subject};
 pub use crate::compat::view_fact::*;
 use crate::object::body::{self, BodyError};
+use crate::object::vlan::Trunk;
 use crate::types::subnet::unusable_address;
 
 /// The name in the key of a host's [`Vtep`].
@@ -112,6 +114,8 @@ pub enum Binding {
     },
     /// The host port: a veth pair that the node creates, with [`HOST_INTERFACE`] as the host's own end.
     Host,
+    /// Tagged frames on another endpoint's interface. The node creates a veth pair for them.
+    Subport { domain: Label, trunk: Trunk },
 }
 
 /// A host's fact that an endpoint is attached to it. The highest counter wins, then the lower node ID. Only `attach`
@@ -212,7 +216,7 @@ impl Binding {
         }
         match self {
             Self::Namespace { path, .. } if !path.has_root() => Err(FactError::NamespacePath(path.clone())),
-            Self::Namespace { .. } | Self::Interface { .. } | Self::Host => Ok(()),
+            _ => Ok(()),
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod fact;
 mod fact_kind;
 pub mod keys;
 pub mod ownership;
+mod vlan;
 pub mod vni;
 pub mod workload;
 
@@ -30,6 +31,7 @@ use self::cluster::Cluster;
 use self::edge::{EdgeView, GatewayView};
 use self::evpn::EvpnRoutes;
 use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
+use self::vni::Owner;
 use self::workload::Learned;
 pub use crate::compat::view::*;
 use crate::object::age::acquired_at;
@@ -75,6 +77,8 @@ pub struct NetworkView {
     pub stamp: Stamp,
     /// An older network with the same VNI. If set, this network is not applied.
     pub vni_taken_by: Option<(DomainName, NetworkName, Vni)>,
+    /// The same for its VLAN.
+    pub vlan_taken_by: Option<Owner>,
 }
 
 /// Ranks competing attachments of an endpoint: the higher counter wins, then the lower node ID.
@@ -94,6 +98,8 @@ pub struct EndpointView {
     pub stamp: Stamp,
     /// Allocated addresses that the anchors confirmed: at most one in each subnet without a static address.
     pub claimed: Vec<IpAddr>,
+    /// The address that a DHCP server on its provider network has given it.
+    pub leased: Option<IpAddr>,
     /// The attachment with the highest [`Precedence`], and its host.
     pub attachment: Option<(NodeId, Attachment)>,
     /// The precedence of the highest detachment. Attachments below it are ignored.
@@ -176,6 +182,7 @@ impl View {
         let may_have = |endpoint: &_, network: &_| claims::is_in_network(&view, endpoint, network);
         let held = claims::winning_claims(domain, &facts, &may_have, verify);
         claims::assign(&mut view, held);
+        view.assign_leases();
         Some(view)
     }
 
@@ -250,7 +257,11 @@ impl View {
                     let owner = cluster.vnis.other_owner(vni, &self.domain, &name)?;
                     Some((owner.domain.clone(), owner.network.clone(), vni))
                 });
+                let vlan_owner = spec.vlan().and_then(|vlan| cluster.vlans.get(&vlan));
                 let seen = NetworkView {
+                    vlan_taken_by: vlan_owner
+                        .filter(|owner| (&owner.domain, &owner.network) != (&self.domain, &name))
+                        .cloned(),
                     spec,
                     stamp,
                     vni_taken_by,
@@ -262,6 +273,7 @@ impl View {
                     spec,
                     stamp,
                     claimed: Vec::new(),
+                    leased: None,
                     attachment: None,
                     detached: None,
                     refused: BTreeSet::new(),
@@ -481,9 +493,14 @@ impl View {
 }
 
 impl EndpointView {
-    /// The endpoint's static and claimed addresses.
+    /// The endpoint's static, claimed and leased addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.spec.addresses.iter().chain(&self.claimed).copied()
+        self.spec
+            .addresses
+            .iter()
+            .chain(&self.claimed)
+            .chain(&self.leased)
+            .copied()
     }
 }
 

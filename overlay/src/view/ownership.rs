@@ -1,4 +1,4 @@
-//! Tracks the VNIs and external addresses of all domains, at a cost that depends only on the domain that changed.
+//! Tracks the VNIs, VLANs and external addresses of all domains, at a cost that depends only on the domain that changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,8 +8,10 @@ use membership::replica::Replica;
 
 use super::cluster::{self, Cluster};
 use super::edge::{self, GatewayPrefixes};
+use super::vlan;
 use super::vni::{Owner, Owners};
 use crate::object::Kind;
+use crate::object::vlan::ProviderVlan;
 use crate::types::name::{DomainName, Vni};
 use crate::types::prefix_index::PrefixIndex;
 
@@ -20,6 +22,7 @@ pub struct Ownership {
     vnis: Owners,
     /// The VNIs that several networks have.
     contested: BTreeSet<Vni>,
+    vlans: BTreeMap<DomainName, Vec<(ProviderVlan, Owner)>>,
     gateways: BTreeMap<DomainName, Vec<GatewayPrefixes>>,
     externals: PrefixIndex<(DomainName, Label)>,
 }
@@ -34,6 +37,14 @@ impl Ownership {
         let vnis = Owners::of(contested.flat_map(|vni| self.vnis.all(*vni).iter().map(|it| (*vni, it.clone()))));
         if vnis != cluster.vnis {
             Arc::make_mut(cluster).vnis = vnis;
+        }
+        let vlans = Vec::from_iter(shown(Kind::Network).filter_map(vlan::requested));
+        if self.vlans.get(domain).map_or(&[][..], Vec::as_slice) != vlans {
+            self.vlans.insert(domain.clone(), vlans);
+            let contested = vlan::contested(self.vlans.values().flatten().cloned());
+            if contested != cluster.vlans {
+                Arc::make_mut(cluster).vlans = contested;
+            }
         }
         let gateways = Vec::from_iter(shown(Kind::Gateway).filter_map(edge::gateway));
         if self.gateways.get(domain).map_or(&[][..], Vec::as_slice) != gateways

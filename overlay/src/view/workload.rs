@@ -1,6 +1,7 @@
 //! The facts that a host publishes about a workload besides its attachment: bindings, standby ports and learned
 //! addresses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use membership::hlc::Stamp;
@@ -19,6 +20,8 @@ use crate::types::name::EndpointName;
 pub const SINCE: u16 = 4;
 /// Maximum number of learned entries per endpoint. They must fit in one record.
 pub const LEARNED_MAX: usize = 384;
+/// In place of an announcement's MAC address: a DHCP server has leased the address to the endpoint.
+pub const LEASE: [u8; 6] = [0; 6];
 
 /// A host's fact that it expects an endpoint to migrate to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +84,12 @@ impl Standby {
 }
 
 impl Learned {
+    /// The latest DHCP lease.
+    #[must_use]
+    pub fn lease(&self) -> Option<&Announcement> {
+        self.0.iter().rfind(|entry| entry.mac == LEASE)
+    }
+
     /// The key of an endpoint's learned addresses.
     #[must_use]
     pub fn key(endpoint: &EndpointName) -> Key {
@@ -90,6 +99,7 @@ impl Learned {
     /// Adds an entry in place of those that it supersedes, and evicts the oldest above the quota.
     pub fn insert(&mut self, new: Announcement) {
         self.0.retain(|old| match old.address {
+            _ if old.mac == LEASE => new.mac != LEASE,
             Some(_) => old.address != new.address,
             None => old.mac != new.mac,
         });
@@ -111,6 +121,32 @@ impl Content for Learned {
 }
 
 impl View {
+    /// Gives each leased address to the endpoint that got it last, unless it is a static or claimed one.
+    pub(super) fn assign_leases(&mut self) {
+        let mut leases = Vec::from_iter(self.endpoints.iter().filter_map(|(name, endpoint)| {
+            let lease = endpoint.learned.lease()?;
+            let (network, address) = (&self.networks.get(&endpoint.spec.network)?.spec, lease.address?);
+            let uses_site_dhcp = network.provider.is_some() && !network.dhcp.as_ref().is_some_and(|dhcp| dhcp.enabled);
+            (uses_site_dhcp && network.is_assignable(address)).then(|| (lease.stamp, name.clone(), address))
+        }));
+        if leases.is_empty() {
+            return;
+        }
+        leases.sort();
+        let mut taken = BTreeSet::from_iter(self.endpoints.values().flat_map(|endpoint| {
+            endpoint
+                .addresses()
+                .map(|address| (endpoint.spec.network.clone(), address))
+        }));
+        for (_, name, address) in leases.into_iter().rev() {
+            if let Some(endpoint) = self.endpoints.get_mut(&name)
+                && taken.insert((endpoint.spec.network.clone(), address))
+            {
+                endpoint.leased = Some(address);
+            }
+        }
+    }
+
     /// Reads a standby or learned-address fact. Attachments must be resolved first, because only the endpoint's current
     /// host may publish learned addresses.
     pub(super) fn read_workload_fact(&mut self, fact: &Fact, cluster: &Cluster) -> Option<()> {

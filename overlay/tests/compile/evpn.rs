@@ -54,7 +54,10 @@ fn only_trusted_vteps_and_free_accepted_addresses_are_compiled() {
     let external = external.map(|((_, mac), it)| format!("{mac} {:?} {:?} {:?}", it.place, it.addresses, it.groups));
     assert_eq!(
         Vec::from_iter(external),
-        ["02:00:00:00:00:05 External(192.0.2.202) {10.0.0.25, fe80::9} {0}"]
+        [
+            "00:00:00:00:00:00 Unknown {} {0}",
+            "02:00:00:00:00:05 External(192.0.2.202) {10.0.0.25, fe80::9} {0}"
+        ]
     );
     let stretch = forwarding.networks.values().find_map(|it| it.stretch.as_ref()).unwrap();
     assert_eq!(

@@ -151,6 +151,7 @@ fn forwarding(here: &str) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        dscp: None,
         encryption: Default::default(),
     };
     for who in ALL {
@@ -242,6 +243,7 @@ pub(crate) fn outcome(verdict: &Verdict) -> String {
             format!("to {:?} and {} hosts", endpoints, hosts.len())
         }
         Verdict::Reply(_) => "reply".to_owned(),
+        Verdict::Vlan { .. } => "VLAN".to_owned(),
         Verdict::Drop { reason, error } => {
             let suffix = if error.is_some() { " and told" } else { "" };
             format!("{}{suffix}", reason.name())

@@ -138,8 +138,10 @@ fn only_own(lab: &Lab) -> Result<()> {
     tenant.apply(&[lan("metadata: {address: 'fe80::fe'}")])?;
     eventually("the service answers over IPv6", || {
         let request = "-q -gsS --noproxy * --max-time 1 http://[fe80::fe%25eth0]/latest/meta-data/instance-id";
-        contains(&output(&client.netns, "curl", request)?, &["client.own"])
-    })
+        contains(&output(&client.netns, "curl", request)?, &["i-client.own"])
+    })?;
+    let request = "-q -gsSi --noproxy * --max-time 5 http://[fe80::fe%25eth0]/openstack/2013-04-04/meta_data.json";
+    contains(&output(&client.netns, "curl", request)?, &[" 404 "])
 }
 
 fn proxy(lab: &Lab) -> Result<()> {

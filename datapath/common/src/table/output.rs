@@ -110,3 +110,5 @@ pub const KERNEL_SHARED_GENEVE: u32 = 16;
 pub const KERNEL_DECAP_L4: u32 = 256;
 /// The tunnel devices fail their self-test, usually because of the host's firewall, so they get no optional traffic.
 pub const KERNEL_DEVICE_BLOCKED: u32 = 512;
+/// Some domain on this host sets the DSCP of its tunnels.
+pub const KERNEL_DSCP: u32 = 1 << 12;

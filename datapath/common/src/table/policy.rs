@@ -122,6 +122,10 @@ layouts! {
 pub const DOMAIN_ALLOW: u32 = 1;
 /// `Domain::flags`: the second word of [`Groups`] is the valid one.
 pub const DOMAIN_SECOND_IDENTITY: u32 = 2;
+/// `Domain::flags`: tunnels copy the inner DSCP.
+pub const DOMAIN_INHERITS_DSCP: u32 = 4;
+/// From this bit up, `Domain::flags` holds the fixed DSCP of the domain's tunnels.
+pub const DOMAIN_DSCP_SHIFT: u32 = 26;
 /// An endpoint's identity, which `GROUPS` maps to its selector groups. It stands in each of the first two words, and the
 /// domain says which one is valid, so that the identities of many endpoints can change at the same instant.
 pub type Groups = [u64; 4];

@@ -35,7 +35,7 @@ layouts! {
     Station {
         /// The local ID of the remote host, `HERE` for this host, or `ROUTER` for the segment's router.
         peer: u32,
-        /// The interface of a local endpoint; else 0.
+        /// The interface of a local endpoint. Other entries have the ID of their provider network, or 0.
         ifindex: u32,
         /// The local ID of a local endpoint; else 0.
         endpoint: u32,
@@ -107,7 +107,7 @@ layouts! {
         kind: u32,
         /// A port's ifindex, or a peer's local ID.
         target: u32,
-        /// The local ID of a port's endpoint; else 0.
+        /// The local ID of a port's endpoint, `FLOOD_EXTERNAL`, or 0.
         endpoint: u32,
         /// Zero.
         zero: u32,
@@ -130,6 +130,8 @@ pub const SEGMENT_FLOOD: u32 = 2;
 pub const FLOOD_PORT: u32 = 1;
 /// `FloodTarget::kind`: another host.
 pub const FLOOD_PEER: u32 = 2;
+/// `FloodTarget::kind`: a provider network's VLAN. It is the last member of its set.
+pub const FLOOD_PROVIDER: u32 = 3;
 /// The address is one of the router's own.
 pub const NEIGHBOUR_ROUTER: u16 = 1;
 /// In `PREFIXES`: other workloads may take over addresses of this prefix.
@@ -142,6 +144,10 @@ pub const NEIGHBOUR_SERVICE: u16 = 8;
 pub const NEIGHBOUR_EXTERNAL: u16 = 16;
 /// `PrefixKey::family` of the IPv4 prefixes of a segment's trusted external VTEPs.
 pub const FAMILY_VTEP: [u8; 4] = [0, 0, 0, 1];
+/// `PrefixKey::family` of the external machines that may be DHCP servers.
+pub const FAMILY_SERVER: [u8; 4] = [0, 0, 0, 2];
+/// `FloodTarget::endpoint` of an external VTEP.
+pub const FLOOD_EXTERNAL: u32 = u32::MAX;
 /// From this bit up, `Neighbour::flags` holds the number of host bits in the shared prefix.
 pub const NEIGHBOUR_SCOPE_SHIFT: u16 = 8;
 /// The port waits for a migrating guest.
@@ -176,6 +182,8 @@ pub const SEGMENT_ENCRYPTED_ONLY: u32 = 64;
 pub const SEGMENT_METADATA: u32 = 128;
 /// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
+/// The segment is a provider network.
+pub const SEGMENT_PROVIDER: u32 = 1 << 31;
 
 /// Hashes a MAC address into a `PrefixKey::family`. Several endpoints may send from one prefix, although only one holds
 /// it at a time. `PREFIXES` lists the shared prefixes of each sender under this hash.

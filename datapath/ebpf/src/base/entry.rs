@@ -15,6 +15,7 @@ use datapath_common::nat::{
     BlockKey, Choice, HostShare, NatKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
 };
 use datapath_common::step::Binding;
+use datapath_common::vlan::{Vlan, VlanExit, VlanKey};
 
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use datapath_common::punt::{PuntKey, PuntRule};
@@ -26,7 +27,7 @@ use datapath_common::{
 use super::maps::{
     BACKENDS, BGP_NODES, CHOICES, COPIES, DOMAINS, FLOATING, FLOODS, GATEWAYS, HOPS, HOST_SHARES, NEIGHBOURS, ON_LINK,
     PORT_BLOCKS, PORT_OWNERS, PORTS, PUNT_RULES, SEARCH_HOSTS, SEGMENTS, SERVICES, STATION_CHOICES, STATIONS,
-    STEP_BINDINGS, TIME_WAIT, UPLINKS, VTEPS,
+    STEP_BINDINGS, TIME_WAIT, UPLINKS, VLAN_EXITS, VLANS, VTEPS,
 };
 use super::resizable::Resizable;
 
@@ -61,6 +62,8 @@ pub struct Copies {
     on_link: OnLink,
     searched: u32,
     binding: Binding,
+    vlan: Vlan,
+    vlan_exit: VlanExit,
 }
 
 /// A map that gives its elements away.
@@ -176,6 +179,10 @@ copies! {
     on_link(key: &NeighbourKey => *key) in ON_LINK: on_link, OnLink;
     /// The steps of an endpoint.
     binding(endpoint: u32 => endpoint) in STEP_BINDINGS: binding, Binding;
+    /// The local members of a VLAN.
+    vlan(key: VlanKey => key) in VLANS: vlan, Vlan;
+    /// Where the frames of a provider network or VLAN veth leave.
+    vlan_exit(id: u32 => id) in VLAN_EXITS: vlan_exit, VlanExit;
 }
 
 /// What an interface's entry says that the generations of a decision are found by: the slot of its endpoint, and its domain.

@@ -35,6 +35,8 @@ pub struct Arrival {
     pub host: u32,
     /// Offset of the inner frame; 0 if a tunnel device removed the outer headers.
     pub start: u32,
+    /// The provider network that the frame came from instead of a tunnel, or 0.
+    pub provider: u32,
     pub by_device: bool,
     pub geneve: bool,
     pub encrypted: bool,

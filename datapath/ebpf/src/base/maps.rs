@@ -17,6 +17,7 @@ use datapath_common::observe::{BlockedName, Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
 use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
+use datapath_common::vlan::{Vlan, VlanExit, VlanKey};
 use datapath_common::{
     Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
     Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, GroupList, GroupsKey, Hop, IndexedRule,
@@ -91,6 +92,14 @@ pub static HOPS: Resizable<HashMap<MemberKey, Hop>> = Resizable(HashMap::with_ma
 #[map]
 pub static FLOODS: Resizable<HashMap<MemberKey, FloodTarget>> =
     Resizable(HashMap::with_max_entries(262_144, BPF_F_NO_PREALLOC));
+
+/// Interface and tag → the VLAN's local members.
+#[map]
+pub static VLANS: HashMap<VlanKey, Vlan> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
+
+/// Provider network or VLAN veth → interface and tag.
+#[map]
+pub static VLAN_EXITS: HashMap<u32, VlanExit> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 
 /// VNI → its router's gateway.
 #[map]

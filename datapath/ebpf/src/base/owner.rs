@@ -1,9 +1,10 @@
 //! Whose a MAC or an IP address is, and who sends from where: the lookups behind every check.
 
 use aya_ebpf::maps::lpm_trie::Key;
+use datapath_common::vlan::MACHINES_MAC;
 use datapath_common::{
-    Address, FAMILY_VTEP, HERE, Hop, NEIGHBOUR_EXTERNAL, NEIGHBOUR_LEARNED, NEIGHBOUR_SCOPE_SHIFT, Neighbour,
-    NeighbourKey, PrefixKey, ROUTER, Reason, STATION_EXTERNAL, Station, StationKey, sharer_family,
+    Address, HERE, Hop, NEIGHBOUR_EXTERNAL, NEIGHBOUR_LEARNED, NEIGHBOUR_SCOPE_SHIFT, Neighbour, NeighbourKey,
+    PrefixKey, ROUTER, Reason, STATION_EXTERNAL, Station, StationKey, sharer_family,
 };
 
 use super::headers::MacWords;
@@ -56,10 +57,18 @@ pub fn station(vni: u32, mac: MacWords) -> Option<&'static Station> {
     entry::station(key)
 }
 
+/// The FDB entry that stands for the unknown machines of a network with a provider or EVPN.
+#[inline(always)]
+pub fn machines(vni: u32) -> Option<&'static Station> {
+    station(vni, mac_words(&MACHINES_MAC))
+}
+
 /// Whether a MAC address of a segment lives at another host.
 #[inline(never)]
 pub fn elsewhere(vni: u32, mac: MacWords) -> bool {
-    station(vni, mac).is_some_and(|station| station.peer != HERE && station.peer != ROUTER)
+    station(vni, mac)
+        .or_else(|| machines(vni).filter(|_| !group(mac)))
+        .is_some_and(|station| station.peer != HERE && station.peer != ROUTER)
 }
 
 /// Who answers for an IP address of a segment.
@@ -119,6 +128,7 @@ pub fn is_external(holder: &Neighbour) -> bool {
     holder.flags & NEIGHBOUR_EXTERNAL != 0
 }
 
+/// Only an external VTEP can send from an unknown MAC address.
 #[inline(never)]
 fn is_external_station(vni: u32, mac: MacWords) -> bool {
     let key = StationKey {
@@ -129,15 +139,15 @@ fn is_external_station(vni: u32, mac: MacWords) -> bool {
     // SAFETY: one word of the kernel's entry.
     STATIONS
         .get_ptr(key)
-        .is_some_and(|it| unsafe { (*it).flags } & STATION_EXTERNAL != 0)
+        .is_none_or(|it| unsafe { (*it).flags } & STATION_EXTERNAL != 0)
 }
 
-/// Whether a segment's manifest trusts the external VTEP with this address.
+/// Whether a segment's `evpn` lists an address as a VTEP (`FAMILY_VTEP`) or a DHCP server (`FAMILY_SERVER`).
 #[inline(never)]
-pub fn trusts_vtep(vni: u32, address: &Address) -> bool {
+pub fn trusts(vni: u32, address: &Address, family: [u8; 4]) -> bool {
     let data = PrefixKey {
         vni: vni.to_be_bytes(),
-        family: FAMILY_VTEP,
+        family,
         address: address::address(address::aligned(address)),
     };
     PREFIXES.get(Key::new(WHOLE, data)).is_some()
@@ -223,7 +233,7 @@ pub fn meant_for_all(walk: &Walk, vni: u32) -> Result<(), Reason> {
 pub fn owns(walk: &mut Walk, vni: u32, mac: MacWords) -> bool {
     walk.source_mac = mac;
     words::zero(&mut walk.source_groups);
-    match station(vni, mac) {
+    match station(vni, mac).or_else(|| machines(vni)) {
         Some(station) => walk.source_groups = words::copied(&station.groups),
         None => return false,
     }

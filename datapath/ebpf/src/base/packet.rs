@@ -10,8 +10,9 @@ use aya_ebpf::helpers::generated::{
 use aya_ebpf::programs::TcContext;
 use datapath_common::Reason;
 use datapath_common::checksum::folded;
+use datapath_common::vlan::{VLAN_MASK, VlanKey};
 
-use super::headers::Header;
+use super::headers::{Header, ether};
 use super::words::clear;
 
 /// `GSO_BY_FRAGS`: a super-packet of SCTP, in which each packet is as long as its sender made it.
@@ -93,6 +94,33 @@ impl Packet {
     #[inline(always)]
     pub fn in_vlan(&self) -> bool {
         self.tagged() && self.context().vlan_tci & 0xfff != 0
+    }
+
+    /// Its interface and 802.1Q VLAN. A tag of another protocol matches no VLAN.
+    #[inline(always)]
+    pub fn vlan(&self) -> VlanKey {
+        let vlan = match self.tagged() {
+            false => 0,
+            true if self.context().vlan_proto as u16 == ether::TAG => self.context().vlan_tci & VLAN_MASK,
+            true => u32::MAX,
+        };
+        VlanKey {
+            ifindex: self.ifindex(),
+            vlan,
+        }
+    }
+
+    /// The traffic control index, in which one program leaves a note for the next.
+    #[inline(always)]
+    pub fn index(&self) -> u32 {
+        self.context().tc_index
+    }
+
+    /// Sets [`Self::index`].
+    #[inline(always)]
+    pub fn set_index(&mut self, index: u32) {
+        // SAFETY: as in `context`; the field is writable for classifiers.
+        unsafe { (*self.skb).tc_index = index };
     }
 
     /// Whether `emit` has sent it to an external interface.

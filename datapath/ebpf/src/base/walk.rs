@@ -115,6 +115,10 @@ pub struct Flood {
     /// How many got a copy, and who of the first 64.
     pub copied: u32,
     pub copies: u64,
+    /// The traffic class of its tunnels, without ECN.
+    pub class: u8,
+    /// Only external VTEPs get a copy, because no endpoint has its destination MAC address.
+    pub is_external: bool,
 }
 
 /// Most bytes of an IP packet that an ICMP error quotes.
@@ -236,6 +240,7 @@ impl Walk {
             words::zero_address(&mut self.gateway);
         }
         self.flood.sender = 0;
+        self.flood.is_external = false;
         self.flood.start = 0;
         self.flood.copied = 0;
         self.flood.copies = 0;

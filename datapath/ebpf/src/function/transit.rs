@@ -10,6 +10,7 @@
 use datapath_common::step::TRANSIT_STEP;
 use datapath_common::{HERE, PORT_APPLIANCE, PORT_MIRROR, Reason, SLOT_DETOUR, Settings};
 
+use crate::base::address::pretends;
 use crate::base::fields::Owner;
 use crate::base::headers::Ethernet;
 use crate::base::leg::Detour;
@@ -19,7 +20,7 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::base::{entry, tail_call};
 use crate::output::encap::{self, Tunnel};
-use crate::output::{encryption, kernel, send};
+use crate::output::{device, encryption, kernel, send};
 
 /// Makes the MAC address a locally administered one.
 const LOCAL: u8 = 2;
@@ -46,7 +47,7 @@ pub fn enter(packet: &mut Packet, walk: &mut Walk, from: u32) -> Result<Verdict,
 #[inline(always)]
 pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Settings) -> Result<Verdict, Reason> {
     enter_domain(walk)?;
-    (walk.flow.vni, walk.flow.target) = (TRANSIT_STEP, peer);
+    (walk.flow.domain, walk.flow.vni, walk.flow.target) = (walk.owner.domain, TRANSIT_STEP, peer);
     let (detour, load) = (&walk.detour, send::load(packet, walk)?);
     let [_, a, b, c] = detour.port.vni.to_be_bytes();
     let frame = Ethernet {
@@ -58,8 +59,30 @@ pub fn to_tunnel(packet: &mut Packet, walk: &mut Walk, peer: u32, settings: &Set
         ],
         ether_type: packet.at::<Ethernet>(0)?.ether_type,
     };
-    let tunnel = Tunnel::of(&walk.flow, packet, &load)?;
-    encap::send(packet, &frame, &load, &tunnel, settings)
+    match Tunnel::of(&walk.flow, packet, &load) {
+        // A provider network's MTU leaves no room for the tunnel.
+        Err(Reason::Mtu) => {
+            *packet.at_mut::<Ethernet>(0)? = frame;
+            send_in_fragments(packet, walk, settings).map(|()| Verdict::Redirect)
+        }
+        tunnel => encap::send(packet, &frame, &load, &tunnel?, settings),
+    }
+}
+
+#[inline(never)]
+fn send_in_fragments(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<(), Reason> {
+    let (peer, encrypted) = encap::peer(walk.flow.target, &walk.flow)?;
+    let device = if encrypted { peer.ifindex } else { settings.vxlan_device };
+    if device == 0 || !pretends(&peer.remote) {
+        return Err(Reason::Mtu);
+    }
+    device::through(
+        packet,
+        &peer.local,
+        &peer.remote,
+        TRANSIT_STEP | device::MAY_FRAGMENT,
+        device,
+    )
 }
 
 /// Reads a frame from a peer.

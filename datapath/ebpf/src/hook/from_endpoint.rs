@@ -6,7 +6,7 @@ use core::ptr;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::step::{MARK_KIND, MARK_MIRROR, MARK_PROBE};
-use datapath_common::{FLOW_ROUTED, Reason, SLOT_SLOW_ENDPOINT};
+use datapath_common::{FLOW_ROUTED, Reason, SLOT_SLOW_ENDPOINT, SLOT_TRUNK};
 
 use super::stub;
 use crate::base::fields::{Load, Owner};
@@ -33,11 +33,15 @@ pub fn from_endpoint(ctx: TcContext) -> i32 {
         return stub::no_program(&ctx);
     }
     // What the entry says is only a hint: whose the interface was when the decision was made is in its seal.
-    if let Some(port) = PORTS.get_ptr(packet.ifindex())
+    let port = PORTS.get_ptr(packet.ifindex()).filter(|_| !packet.tagged());
+    if let Some(port) = port
         // SAFETY: one word of the kernel's entry; volatile, so that it is read once.
         && let Some(action) = fast(&mut packet, unsafe { ptr::read_volatile(&raw const (*port).endpoint) })
     {
         return action;
+    }
+    if port.is_none() {
+        tail_call::call(&ctx, SLOT_TRUNK);
     }
     tail_call::call(&ctx, SLOT_SLOW_ENDPOINT);
     stub::no_program(&ctx)
@@ -46,9 +50,6 @@ pub fn from_endpoint(ctx: TcContext) -> i32 {
 /// What becomes of the packet if its decision is known.
 #[inline(always)]
 fn fast(packet: &mut Packet, endpoint: u32) -> Option<i32> {
-    if packet.tagged() {
-        return None;
-    }
     let walk = Walk::resume()?;
     walk.key.ingress = endpoint;
     match packet.pull::<Ethernet>(0)?.ether_type {

@@ -5,6 +5,7 @@ use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::TRANSIT_IN;
 use datapath_common::{FLOW_TUNNEL, HERE, Reason, SLOT_TRANSLATE};
 
+use super::vlan;
 use crate::base::fields::{Inner, Owner};
 use crate::base::headers::{Arp, ETHERNET, Ethernet, ether};
 use crate::base::maps::{PORTS, SETTINGS};
@@ -29,6 +30,9 @@ pub fn from_outside(ctx: TcContext) -> i32 {
     };
     if packet.is_bare() && host::receive_bare(&mut packet).is_none() {
         return TC_ACT_UNSPEC;
+    }
+    if let Some(result) = vlan::receive(&mut packet) {
+        return action(result, Owner::NOBODY, packet.len());
     }
     if packet.in_vlan() || outer::ours(&mut packet, settings).is_some() {
         return TC_ACT_UNSPEC;

@@ -81,7 +81,7 @@ fn ip<const V4: bool>(
     let arrival = &mut walk.arrival;
     (arrival.vni, arrival.start, arrival.by_device) = (walk.key.ingress & !FLOW_TUNNEL, start as u32, start == 0);
     (arrival.geneve, arrival.v4, arrival.ecn) = (outer.geneve, outer.v4, outer.ecn);
-    arrival.encrypted = outer.encrypted;
+    (arrival.encrypted, arrival.provider) = (outer.encrypted, outer.provider);
     (walk.ifindex, walk.flow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
     megaflow::enter(packet, walk, &quick, packet.at(start).ok()?);
     None

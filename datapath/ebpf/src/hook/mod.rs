@@ -9,3 +9,4 @@ pub(crate) mod stub;
 pub(crate) mod to_device;
 pub(crate) mod to_endpoint;
 pub(crate) mod to_outside;
+pub(crate) mod vlan;

@@ -10,6 +10,7 @@ use datapath_common::bgp::EXPORT_MAC;
 use datapath_common::entropy::Entropy;
 use datapath_common::{Reason, SLOT_HOST_NAT};
 
+use super::vlan;
 use crate::base::fields::Owner;
 use crate::base::headers::{Arp, ETHERNET, Ethernet, Icmp, Ipv4, Ipv6, Udp, ether, protocol};
 use crate::base::owner::{group, mac_words, same};
@@ -30,7 +31,7 @@ pub fn to_outside(ctx: TcContext) -> i32 {
     let result = if packet.is_bare() {
         inspect_bare(&mut packet)
     } else {
-        inspect(&mut packet)
+        vlan::reflect(&mut packet).or_else(|| inspect(&mut packet))
     };
     match result {
         Some(result) => action(result, Owner::NOBODY, packet.len()),

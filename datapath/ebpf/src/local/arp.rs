@@ -2,7 +2,7 @@
 //! where the segment floods or an endpoint is allowed the address;
 //! what a foreign tunnel end asks, workloads answer. The order of checks is tables A and TA of the reference model (`overlay::model`).
 
-use datapath_common::{Port, Reason, SEGMENT_DHCP, SEGMENT_FLOOD, Segment, Settings};
+use datapath_common::{NEIGHBOUR_ROUTER, Port, Reason, SEGMENT_DHCP, SEGMENT_FLOOD, Segment, Settings};
 
 use super::service;
 use crate::base::address;
@@ -13,6 +13,7 @@ use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::base::walk::Walk;
 use crate::output::{deliver, trace};
+use crate::stage::provider::is_provider;
 
 const HARDWARE_ETHERNET: u16 = 1_u16.to_be();
 const LENGTHS: u16 = 0x0604_u16.to_be();
@@ -104,6 +105,12 @@ fn asked(
     }
     if !probe {
         service::announce(packet, walk, port, &address::mapped(sender), true);
+    }
+    if is_provider(segment) {
+        // The switches learn from ARP, and workloads detect conflicts with the site's machines by it.
+        let service = neighbour(port.vni, &address::mapped(target))
+            .filter(|owner| arp.operation == REQUEST && owner.flags & NEIGHBOUR_ROUTER != 0);
+        return Ok(service.map(|router| mac_words(&router.mac)));
     }
     let floods =
         |address| segment.flags & SEGMENT_FLOOD != 0 || owner::allowed(port.vni, &address::mapped(address), true);

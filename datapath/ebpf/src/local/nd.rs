@@ -3,7 +3,7 @@
 //! reference model (`overlay::model`).
 
 use datapath_common::checksum::folded;
-use datapath_common::{Address, NEIGHBOUR_ROUTER, Port, Reason, SEGMENT_FLOOD, Segment, Settings};
+use datapath_common::{Address, NEIGHBOUR_ROUTER, Port, Reason, SEGMENT_FLOOD, SEGMENT_PROVIDER, Segment, Settings};
 
 use super::service;
 use crate::base::address;
@@ -14,6 +14,7 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_EXTENDED, Walk};
 use crate::output::{deliver, trace};
 use crate::parse::icmp::{NEIGHBOUR_ADVERTISEMENT, NEIGHBOUR_SOLICITATION};
+use crate::stage::provider::is_provider;
 
 /// Target link-layer address option.
 const TARGET_LINK: u8 = 2;
@@ -51,7 +52,7 @@ pub fn answer(
     service::announce(packet, walk, port, &address::address(announced), false);
     let [a, b, c, d, e, f, ..] = walk.flow.frame;
     let to = mac_words(&[a, b, c, d, e, f]);
-    let Some((owner, router)) = asked(port, to, target, kind, segment.flags & SEGMENT_FLOOD != 0)? else {
+    let Some((owner, router)) = asked(port, to, target, kind, segment)? else {
         return Ok(None);
     };
     write(
@@ -103,17 +104,19 @@ pub fn target(packet: &mut Packet, walk: &Walk, start: usize) -> Result<[u32; 4]
 }
 
 /// The MAC address that a solicitation asks for, and whether it is a router's; none if others have to see the message,
-/// which for all but link-local addresses only happens where the segment `floods`.
+/// which for all but link-local addresses only happens where the segment floods or is a provider network.
 #[inline(always)]
 fn asked(
     port: &Port,
     to: MacWords,
     target: [u32; 4],
     kind: u8,
-    floods: bool,
+    segment: &Segment,
 ) -> Result<Option<(MacWords, bool)>, Reason> {
     let address = address::address(target);
-    let floods = floods || owner::link_local(&address) || owner::allowed(port.vni, &address, false);
+    let floods = segment.flags & (SEGMENT_FLOOD | SEGMENT_PROVIDER) != 0
+        || owner::link_local(&address)
+        || owner::allowed(port.vni, &address, false);
     let owner = if address::pretends(&address) {
         None
     } else {
@@ -122,6 +125,8 @@ fn asked(
     };
     let own = owner.is_some_and(|(owner, _)| same(owner, mac_words(&port.mac)));
     match (kind, owner) {
+        (NEIGHBOUR_SOLICITATION, Some((_, false))) if is_provider(segment) => Ok(None),
+        _ if own && is_provider(segment) => Ok(None),
         (NEIGHBOUR_SOLICITATION, _) if own => Err(Reason::DadProbe),
         (NEIGHBOUR_SOLICITATION, _)
             if target == address::words(&link_local(&port.host_mac)) && port.host_mac != [0; 6] =>

@@ -1,8 +1,8 @@
 //! Punts to the daemon's own services: DHCP, DNS, metadata, migration and address learning. Policy does not apply to them.
 
 use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_METADATA, KIND_NEW_MAC, KIND_STANDBY,
-    KIND_UNRESOLVED,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_LEASE, KIND_METADATA, KIND_NEW_MAC,
+    KIND_STANDBY, KIND_UNRESOLVED,
 };
 use datapath_common::{
     Address, HERE, LIMIT_DNS, LIMIT_HEALTH, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED,
@@ -129,6 +129,20 @@ pub fn resolve(packet: &Packet, walk: &Walk) {
         .is_some_and(|holder| holder.flags & NEIGHBOUR_LEARNED == 0)
     {
         send(packet, walk, walk.flow.endpoint, KIND_UNRESOLVED);
+    }
+}
+
+/// Reports a DHCPv4 reply for a local endpoint, so that the daemon permits the leased address.
+#[inline(always)]
+pub fn snoop_lease(packet: &Packet, walk: &Walk) {
+    /// The offset of `chaddr` from the UDP header.
+    const CLIENT_MAC: u32 = 8 + 28;
+    let mut field = [0; 8];
+    if walk.ip.v4() && packet.load(walk.ip.upper + CLIENT_MAC, 8, &mut field).is_ok() {
+        let [mac @ .., _, _] = field;
+        if let Some(client) = station(walk.flow.vni, mac_words(&mac)).filter(|client| client.peer == HERE) {
+            send(packet, walk, client.endpoint, KIND_LEASE);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod entries;
 pub(crate) mod floating;
 pub(crate) mod host;
 pub(crate) mod inbound;
+pub(crate) mod mss;
 pub(crate) mod on_link;
 pub(crate) mod outbound;
 pub(crate) mod ports;

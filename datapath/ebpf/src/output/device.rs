@@ -72,6 +72,7 @@ pub fn outer(packet: &mut Packet, settings: &Settings) -> Result<(Outer, u32), R
         sound: true,
         geneve,
         encrypted,
+        provider: 0,
     };
     Ok((outer, key.tunnel_id))
 }
@@ -202,18 +203,32 @@ pub fn through(packet: &mut Packet, local: &Address, remote: &Address, vni: u32,
     kernel::redirect(device).map(|_| ())
 }
 
+/// In a VNI for [`lead`]: the kernel may fragment the outer IPv4 packet.
+pub const MAY_FRAGMENT: u32 = 1 << 24;
+
+/// Adds an outer traffic class without ECN to a VNI for [`lead`]. BPF functions take too few arguments to pass it separately.
+#[inline(always)]
+pub fn with_class(vni: u32, class: u8) -> u32 {
+    vni | u32::from(class) << 24
+}
+
 /// Tells a device where the tunnel of a frame leads.
 #[inline(always)]
 pub fn lead(packet: &mut Packet, local: &Address, remote: &Address, vni: u32) -> Result<(), Reason> {
     let mut key = empty();
-    key.tunnel_id = vni;
+    (key.tunnel_id, key.tunnel_tos) = (vni & 0xff_ffff, (vni >> 24) as u8 & !0b11);
     key.tunnel_ttl = TTL;
     let v4 = address::pretends(remote);
     let (remote, local) = (address::words(remote), address::words(local));
     let flags = if v4 {
         key.__bindgen_anon_1.remote_ipv4 = u32::from_be(remote[3]);
         key.__bindgen_anon_3.local_ipv4 = u32::from_be(local[3]);
-        BPF_F_ZERO_CSUM_TX | BPF_F_DONT_FRAGMENT
+        BPF_F_ZERO_CSUM_TX
+            | if vni & MAY_FRAGMENT == 0 {
+                BPF_F_DONT_FRAGMENT
+            } else {
+                0
+            }
     } else {
         key.__bindgen_anon_1.remote_ipv6 = remote;
         key.__bindgen_anon_3.local_ipv6 = local;

@@ -1,6 +1,6 @@
 //! Sending a frame through a tunnel: VXLAN (RFC 7348) or Geneve without options (RFC 8926), over IPv4 or IPv6.
 //!
-//! The outer DSCP is 0, so that a workload cannot choose its priority in the underlay; ECN is copied (RFC 6040 normal
+//! The outer DSCP is 0 unless an admin has set the domain's `dscp`; ECN is copied (RFC 6040 normal
 //! mode). IPv4 has DF set and thus identification 0 (RFC 6864). The UDP checksum is 0: over IPv4 as RFC 7348 says, over
 //! IPv6 by RFC 6935, under the conditions of RFC 6936: both ends are ours, the receiver takes zero checksums on this one
 //! port only, checks that source, VNI, inner MAC and inner address belong together, and inner packets have checksums of
@@ -9,8 +9,7 @@
 use datapath_common::checksum::folded;
 use datapath_common::{FLOW_GENEVE, Flow, PEER_RESOLVED, Peer, Reason, Settings};
 
-use super::{device, encryption, kernel};
-use crate::base::address;
+use super::{device, dscp, encryption, kernel};
 use crate::base::fields::Load;
 use crate::base::headers::{
     ETHERNET, Ethernet, GENEVE_ETHERNET, Ipv4, Ipv6, SHORTEST, TUNNEL, Udp, VNI_VALID, Vxlan, ether, protocol,
@@ -19,6 +18,7 @@ use crate::base::maps::PEERS;
 use crate::base::owner::mac_words;
 use crate::base::packet::{BY_FRAGMENTS, Packet};
 use crate::base::verdict::Verdict;
+use crate::base::{address, entry};
 
 pub const TTL: u8 = 64;
 pub const DONT_FRAGMENT: u16 = 0x4000_u16.to_be();
@@ -108,7 +108,7 @@ fn outer(peer: &Peer) -> usize {
 pub fn room(flow: &Flow) -> u32 {
     match peer(flow.target, flow) {
         Ok((peer, _)) => peer.mtu.saturating_sub((TUNNEL + outer(peer)) as u32),
-        Err(_) => 0,
+        Err(_) => entry::vlan_exit(flow.target).map_or(0, |exit| exit.mtu),
     }
 }
 
@@ -121,8 +121,10 @@ pub fn send(
     tunnel: &Tunnel,
     settings: &Settings,
 ) -> Result<Verdict, Reason> {
+    let class = dscp::outer_class(packet, settings);
     if tunnel.encrypted {
-        return device::send_encrypted(packet, tunnel.peer, frame, tunnel.vni).map(|()| Verdict::Redirect);
+        return device::send_encrypted(packet, tunnel.peer, frame, device::with_class(tunnel.vni, class))
+            .map(|()| Verdict::Redirect);
     }
     let (port, device) = if tunnel.start == GENEVE_ETHERNET {
         (settings.geneve_port as u16, settings.geneve_device)
@@ -141,14 +143,24 @@ pub fn send(
     let agrees = match grow(packet, TUNNEL + outer, v4, load.v4, by_device) {
         Ok(agrees) => agrees,
         Err(EALREADY) => {
-            device::send(packet, peer, frame, tunnel.vni, device)?;
+            device::send(packet, peer, frame, device::with_class(tunnel.vni, class), device)?;
             return Ok(Verdict::Redirect);
         }
         // The kernel opens no room in a super-packet of SCTP.
         Err(_) if packet.segment() == BY_FRAGMENTS => return Err(Reason::Unsegmentable),
         Err(_) => return Err(Reason::Kernel),
     };
-    write(packet, frame, load, tunnel, port, inner)?;
+    write(
+        packet,
+        frame,
+        &Load {
+            ecn: load.ecn | class,
+            ..*load
+        },
+        tunnel,
+        port,
+        inner,
+    )?;
     leave(peer, agrees)
 }
 

@@ -7,6 +7,7 @@ use datapath_common::observe::{
     OBSERVE_TRACE, OUTCOME_DELIVER, OUTCOME_EXIT, OUTCOME_HAIRPIN, OUTCOME_TUNNEL, Sample, filter_ports,
 };
 use datapath_common::step::LEG_PENDING;
+use datapath_common::vlan::is_provider;
 use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, Flow, Reason};
 
 use crate::base::maps::{SETTINGS, TRACE_FILTERS, TRACED};
@@ -66,6 +67,7 @@ fn output_of(flow: &Flow) -> Option<u32> {
     } else {
         0
     } {
+        0 if is_provider(flow.target) => Some(OUTCOME_EXIT),
         0 if flow.flags & FLOW_ENCAPSULATE != 0 => Some(OUTCOME_TUNNEL),
         0 if flow.flags & FLOW_STEPS != 0 && flow.actions.legs[0] & LEG_PENDING != 0 => None,
         0 => Some(OUTCOME_DELIVER),

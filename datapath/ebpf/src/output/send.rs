@@ -1,9 +1,10 @@
 //! Doing with a workload's packet what its flow says, whether that was decided long ago or just now.
 
+use datapath_common::vlan::is_provider;
 use datapath_common::{FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_ROUTED, Flow, Reason, Settings};
 
 use super::encap::{self, Tunnel};
-use super::{deliver, rewrite, trace};
+use super::{deliver, rewrite, trace, vlan};
 use crate::base::fields::Load;
 use crate::base::headers::{ETHERNET, Ethernet, ether};
 use crate::base::packet::Packet;
@@ -23,6 +24,9 @@ pub fn follow(packet: &mut Packet, flow: &Flow, load: &Load, settings: &Settings
         }
         trace::delivers(settings, flow, load.fast);
         return deliver::to(packet, flow, settings, true);
+    }
+    if is_provider(flow.target) {
+        return vlan::send(packet, flow, load.longest, settings, load.fast);
     }
     let tunnel = Tunnel::of(flow, packet, load)?;
     rewrite::apply(packet, flow, load.v4)?;

@@ -1,4 +1,4 @@
-//! Fragments an IPv4 packet from outside that exceeds the inner MTU.
+//! Fragments an IPv4 packet that exceeds the MTU of its flow.
 
 use core::mem::offset_of;
 

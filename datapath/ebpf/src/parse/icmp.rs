@@ -17,11 +17,12 @@ pub const ROUTER_ADVERTISEMENT: u8 = 134;
 pub const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 pub const REDIRECT6: u8 = 137;
+pub const LISTENER_QUERY: u8 = 130;
 /// Multicast listener report, version 1, and done.
 const LISTENER_REPORT: u8 = 131;
 const LISTENER_DONE: u8 = 132;
 /// Multicast listener report, version 2.
-const LISTENER_REPORT2: u8 = 143;
+pub const LISTENER_REPORT2: u8 = 143;
 
 /// What a message is to a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -32,6 +32,8 @@ pub struct Outer {
     pub geneve: bool,
     /// Whether WireGuard decrypted it.
     pub encrypted: bool,
+    /// As `Arrival::provider`.
+    pub provider: u32,
 }
 
 /// The outer header, if the packet is UDP to our tunnel address and one of our ports; all else is somebody else's business.
@@ -94,6 +96,7 @@ fn plain_ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         sound: true,
         geneve: false,
         encrypted: false,
+        provider: 0,
     })
 }
 
@@ -123,6 +126,7 @@ fn ipv4(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         sound,
         geneve: false,
         encrypted: false,
+        provider: 0,
     })
 }
 
@@ -149,6 +153,7 @@ fn ipv6(packet: &mut Packet, settings: &Settings) -> Option<Outer> {
         sound: header.hop_limit != 0 && !address::pretends(&source),
         geneve: false,
         encrypted: false,
+        provider: 0,
     })
 }
 

@@ -2,21 +2,22 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, Reason};
+use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_ROUTED, FLOW_STEPS, Reason, SLOT_FRAGMENT};
 
 use super::finish::finish;
 use super::{chain, megaflow};
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner};
+use crate::base::headers::ETHERNET;
 use crate::base::maps::SETTINGS;
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
-use crate::base::walk::Walk;
-use crate::base::words;
+use crate::base::walk::{IP_FRAGMENT, Walk};
+use crate::base::{tail_call, words};
 use crate::conntrack::{flow, fragment, tracking};
 use crate::function::legs;
 use crate::nat::entries;
 use crate::output::encap::Tunnel;
-use crate::output::{decap, encap, send};
+use crate::output::{decap, encap, send, split};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::answer;
 
@@ -59,6 +60,19 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     // A packet that a function drops still updates its connection, as it does on the fast path.
     chain::verdict(walk)?;
     if !cached {
+        if !walk.tunnelled()
+            && walk.flow.flags & FLOW_ROUTED != 0
+            && packet.len() > walk.flow.mtu + ETHERNET as u32
+            && split::is_allowed(packet, walk)
+        {
+            if walk.pending.load.longest > walk.flow.mtu as usize {
+                return tail_call::next(packet, SLOT_FRAGMENT);
+            }
+            // The first part of a split packet still has the whole payload.
+            if walk.ip.is(IP_FRAGMENT) {
+                packet.resize(walk.ip.end as usize)?;
+            }
+        }
         if icmp::kind(&walk.ip) != Kind::Error && !walk.from_megaflow {
             legs::bind(packet, walk);
         }
@@ -72,6 +86,10 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         if !walk.tunnelled() && walk.pending.load.longest > walk.flow.mtu as usize {
             answer::too_big(walk, walk.flow.mtu);
             return Err(Reason::Mtu);
+        }
+        if walk.flood.is_external {
+            walk.flood.longest = walk.pending.load.longest as u32;
+            return Ok(Verdict::Flood);
         }
         flow::remember(walk);
         if walk.any_client_port {

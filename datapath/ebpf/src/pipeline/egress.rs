@@ -23,6 +23,7 @@ use crate::parse::icmp;
 use crate::parse::{ip, transport};
 use crate::stage::group::{self, reserved, tagged};
 use crate::stage::martian::nameless;
+use crate::stage::provider::{self, is_provider};
 use crate::stage::server;
 use crate::stage::switch::segment_of;
 
@@ -75,7 +76,9 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         };
     }
     if !ip::parse(packet, walk, frame.ether_type, ETHERNET)? {
-        group::carries(port.domain)?;
+        if frame.ether_type != provider::RARP || !is_provider(segment) {
+            group::carries(port.domain)?;
+        }
         return other(packet, walk, port, segment, &frame);
     }
     transport::read(packet, walk)?;
@@ -88,14 +91,19 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if let Some(verdict) = punt::ask(packet, walk, port, &frame)? {
         return Ok(verdict);
     }
-    if let Some(kind) = source(walk, port, &frame)? {
-        return match nd::answer(packet, walk, port, segment, settings, kind)? {
-            Some(verdict) => Ok(verdict),
-            None => group::plain(packet, walk, port, segment, &frame, true),
-        };
+    if is_provider(segment) && provider::is_dhcp_request(walk) {
+        // The source is not checked, because the client may have got its lease before it was attached.
+    } else if let Some(kind) = source(walk, port, &frame)? {
+        if let Some(verdict) = nd::answer(packet, walk, port, segment, settings, kind)? {
+            return Ok(verdict);
+        }
+    } else if is_provider(segment) && provider::is_link_control(walk) {
+        service::snoop_lease(packet, walk);
+    } else {
+        walk.any_client_port = true;
+        return tail_call::next(packet, SLOT_FORWARD);
     }
-    walk.any_client_port = true;
-    tail_call::next(packet, SLOT_FORWARD)
+    group::plain(packet, walk, port, segment, &frame, true)
 }
 
 /// It is not IP.

@@ -1,12 +1,12 @@
 //! Outputs flows with `FLOW_EDGE` or `FLOW_STEPS`, cached or not: removes the tunnel, rewrites the packet and sends it on.
 
-use aya_ebpf::helpers::bpf_skb_vlan_pop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::{
     EXIT_BY_RULE, EXIT_HAIRPIN, EXIT_LEARNED, EXIT_NEXT_HOP, EXIT_ROUTE, HOST_ROUTE_ON_LINK,
 };
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
+use datapath_common::vlan::is_provider;
 use datapath_common::{
     FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
 };
@@ -23,7 +23,7 @@ use crate::function::legs;
 use crate::nat::{bgp, transit};
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
-use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate};
+use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate, vlan};
 use crate::parse::transport;
 
 /// Called by the fast path, `commit` and `steer`.
@@ -49,8 +49,8 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
         };
 
         if packet.tagged() {
-            // SAFETY: the context is the program's own. Only a priority tag from an external interface gets here.
-            kernel::checked(unsafe { bpf_skb_vlan_pop(packet.skb()) })?;
+            // Only a priority tag from an external interface gets here.
+            vlan::pop(packet)?;
         }
         let congestion = ecn::decapsulated(inner.ecn, inner.outer_ecn).ok_or(Reason::Ecn)?;
         if congestion != inner.ecn {
@@ -113,6 +113,9 @@ fn send(packet: &mut Packet, walk: &mut Walk, settings: &Settings, protocol_agre
     let (flow, fast) = (&walk.flow, walk.pending.load.fast);
     let leaves = Ethernet::with(flow.leaves, if walk.ip.v4() { ether::IPV4 } else { ether::IPV6 });
     if flow.flags & FLOW_ENCAPSULATE != 0 && flow.actions.exit == 0 {
+        if is_provider(flow.target) {
+            return vlan::send(packet, flow, walk.pending.load.longest, settings, fast);
+        }
         let tunnel = Tunnel::to(flow.target, flow, 0)?;
         trace::tunnels(settings, flow, tunnel.peer.ifindex, fast);
         let load = Load {

@@ -10,8 +10,10 @@ use core::ffi::c_void;
 use aya_ebpf::helpers::generated::bpf_loop;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
+use datapath_common::vlan::is_provider;
 use datapath_common::{
-    FLOOD_PEER, FLOOD_PORT, FLOW_ENCAPSULATE, FloodTarget, MemberKey, PEER_RESOLVED, Peer, Reason, Settings, ecn,
+    FLOOD_EXTERNAL, FLOOD_PEER, FLOOD_PORT, FLOOD_PROVIDER, FLOW_ENCAPSULATE, FloodTarget, MemberKey, PEER_RESOLVED,
+    Peer, Reason, Settings, ecn,
 };
 
 use crate::base::fields::{Inner, Load, Owner};
@@ -25,7 +27,7 @@ use crate::conntrack::policy::{self, Ends, Opinion};
 use crate::function::legs;
 use crate::output::drop::{self, action};
 use crate::output::encap::{self, EALREADY, FIXED_GSO, Tunnel};
-use crate::output::{decap, device, kernel, send, trace};
+use crate::output::{decap, device, dscp, kernel, send, trace, vlan};
 use crate::parse::{ip, transport};
 use crate::stage::group::rule_port;
 
@@ -54,6 +56,7 @@ fn try_flood(packet: &mut Packet, walk: &mut Walk, settings: &Settings, length: 
     if walk.flood.start != 0 {
         open(packet, walk, settings)?;
     }
+    walk.flood.class = dscp::outer_class(packet, settings);
     if walk.flood.members == 0 {
         return one(packet, walk, settings);
     }
@@ -122,10 +125,13 @@ fn one(packet: &mut Packet, walk: &Walk, settings: &Settings) -> Result<Verdict,
         packet.set_mark(settings.mark);
         return kernel::redirect(flow.target);
     }
+    if is_provider(flow.target) {
+        return vlan::send(packet, flow, walk.flood.longest as usize, settings, false);
+    }
     let tunnel = Tunnel::to(flow.target, flow, walk.flood.longest as usize)?;
     trace::tunnels(settings, flow, tunnel.peer.ifindex, false);
     if let Some(device) = device_for(tunnel.peer, tunnel.encrypted, walk, settings) {
-        return lead(packet, tunnel.peer, flow.vni).and_then(|()| kernel::redirect(device));
+        return lead(packet, tunnel.peer, walk).and_then(|()| kernel::redirect(device));
     }
     let inner = packet.len() as usize;
     let v4 = tunnel.outer == size_of::<Ipv4>();
@@ -154,7 +160,7 @@ fn room(packet: &mut Packet, walk: &Walk, bytes: usize, v4: bool, by_device: boo
 fn write(packet: &mut Packet, walk: &Walk, settings: &Settings, tunnel: &Tunnel, inner: usize) -> Result<(), Reason> {
     let load = Load {
         v4: walk.ip.v4(),
-        ecn: walk.ip.ecn as u8,
+        ecn: walk.ip.ecn as u8 | walk.flood.class,
         entropy: transport::entropy(walk),
         longest: walk.flood.longest as usize,
         fast: false,
@@ -190,7 +196,7 @@ fn member(walk: &Walk, index: u32) -> Option<&'static FloodTarget> {
         set: walk.flood.set,
         index,
     };
-    entry::target(key)
+    entry::target(key).filter(|target| !walk.flood.is_external || target.endpoint == FLOOD_EXTERNAL)
 }
 
 #[inline(always)]
@@ -201,13 +207,23 @@ fn copied(walk: &mut Walk, index: u32) {
     }
 }
 
-/// A copy for one workload.
+/// A copy for one workload, or for the provider network's VLAN.
 unsafe extern "C" fn copy_here(index: u32, copying: *mut Copying) -> i64 {
     // SAFETY: `try_flood` gives this context.
     let copying = unsafe { &mut *copying };
     // SAFETY: as above.
     let walk = unsafe { &mut *copying.walk };
     let Some(member) = member(walk, index) else { return 0 };
+    if member.kind == FLOOD_PROVIDER && walk.flood.peers != 0 {
+        let packet = &mut copying.packet;
+        match vlan::prepare(packet, member.target, walk.flood.longest as usize)
+            .and_then(|ifindex| kernel::copy(packet, ifindex))
+        {
+            Ok(()) => copied(walk, index),
+            Err(reason) => drop::count(walk.owner, reason, copying.length),
+        }
+        return 0;
+    }
     if member.kind != FLOOD_PORT || member.endpoint == walk.flood.sender {
         return 0;
     }
@@ -264,7 +280,7 @@ unsafe extern "C" fn copy_by_device(index: u32, copying: *mut Copying) -> i64 {
     let Some((peer, device)) = host.and_then(|it| by_device(walk, settings, it.target)) else {
         return 0;
     };
-    match lead(&mut copying.packet, peer, walk.flow.vni).and_then(|()| kernel::copy(&mut copying.packet, device)) {
+    match lead(&mut copying.packet, peer, walk).and_then(|()| kernel::copy(&mut copying.packet, device)) {
         Ok(()) => copied(walk, index),
         Err(reason) => drop::count(walk.owner, reason, copying.length),
     }
@@ -272,8 +288,13 @@ unsafe extern "C" fn copy_by_device(index: u32, copying: *mut Copying) -> i64 {
 }
 
 #[inline(never)]
-fn lead(packet: &mut Packet, peer: &Peer, vni: u32) -> Result<(), Reason> {
-    device::lead(packet, &peer.local, &peer.remote, vni)
+fn lead(packet: &mut Packet, peer: &Peer, walk: &Walk) -> Result<(), Reason> {
+    device::lead(
+        packet,
+        &peer.local,
+        &peer.remote,
+        device::with_class(walk.flow.vni, walk.flood.class),
+    )
 }
 
 /// A copy for one host, if it is reached over this family.
@@ -314,7 +335,7 @@ fn send_copy<const V4: bool>(copying: &mut Copying, walk: &Walk, host: u32) -> R
     if grown == 0 {
         let device = device::of(&walk.flow, settings);
         if room(packet, walk, bytes, V4, device::is_usable(device, settings))?.is_none() {
-            return lead(packet, tunnel.peer, walk.flow.vni).and_then(|()| kernel::copy(packet, device));
+            return lead(packet, tunnel.peer, walk).and_then(|()| kernel::copy(packet, device));
         }
     } else if grown != bytes {
         widen(packet, walk)?;

@@ -12,7 +12,9 @@ use super::finish::finish;
 use crate::base::fields::Inner;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
-use crate::base::owner::{group as is_group, mac_bytes, meant, meant_for_all, same, station};
+use crate::base::owner::{
+    group as is_group, holder, is_external, mac_bytes, machines, meant, meant_for_all, same, station,
+};
 use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{ANSWER_NONE, IP_EARLY, On, Walk};
@@ -23,7 +25,7 @@ use crate::nat::stale;
 use crate::output::{device, send};
 use crate::parse::icmp::{self, Kind};
 use crate::stage::switch::{destination, routed, target};
-use crate::stage::{group, related, route, sanity};
+use crate::stage::{group, provider, related, route, sanity};
 
 /// Called by `egress` and `ingress` once the source is verified.
 #[classifier]
@@ -146,6 +148,20 @@ fn from_workload(
             }
             walk.destination_groups = words::copied(&station.groups);
             target(walk, station);
+            return Ok(None);
+        }
+        if let Some(machines) = machines(port.vni).filter(|_| {
+            provider::is_provider(segment)
+                || segment.flags & SEGMENT_FLOOD == 0
+                || holder(port.vni, &walk.key.destination, walk.ip.v4()).is_some_and(is_external)
+        }) {
+            walk.destination_groups = words::copied(&machines.groups);
+            target(walk, machines);
+            if !provider::is_provider(segment) {
+                group::to_external_vteps(packet, walk, port, segment)?;
+            } else if !provider::has_labels(port.vni, &walk.key.destination) {
+                words::zero(&mut walk.destination_groups);
+            }
             return Ok(None);
         }
         if segment.flags & SEGMENT_FLOOD == 0 {

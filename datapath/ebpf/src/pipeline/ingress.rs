@@ -70,7 +70,7 @@ enum Payload {
 
 /// To whom a frame goes of which no rule speaks.
 #[inline(always)]
-fn plain(walk: &mut Walk, segment: &Segment, frame: &Ethernet) -> Result<Verdict, Reason> {
+pub fn plain(walk: &mut Walk, segment: &Segment, frame: &Ethernet) -> Result<Verdict, Reason> {
     if is_group(frame.destination) || !destination(walk, walk.flow.vni, frame, segment)? {
         return group::here(walk, segment, false);
     }
@@ -80,7 +80,7 @@ fn plain(walk: &mut Walk, segment: &Segment, frame: &Ethernet) -> Result<Verdict
 
 /// The segment of a VNI. The generation is read before what it is of.
 #[inline(always)]
-fn segment(walk: &mut Walk, vni: u32) -> Result<&'static Segment, Reason> {
+pub fn segment(walk: &mut Walk, vni: u32) -> Result<&'static Segment, Reason> {
     let segment = entry::segment(vni).ok_or(Reason::UnknownVni)?;
     let domain = segment.domain;
     walk.depends(On::Domain, slot::domain(domain));
@@ -118,6 +118,8 @@ fn source(
             Some(station) if host == EXTERNAL_VTEP && station.flags & STATION_EXTERNAL != 0 => {
                 walk.arrival.host = station.peer;
             }
+            // A machine's first frames arrive before its route.
+            None if host == EXTERNAL_VTEP && !is_group(frame.source) => {}
             _ => return Err(Reason::WrongVtep),
         }
     }

@@ -8,9 +8,10 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::connection::{ACK, RST, SYN, State, TFTP_PORT};
 use datapath_common::observe::Matches;
+use datapath_common::vlan::is_provider;
 use datapath_common::{
     Actions, FLOW_ENCAPSULATE, FLOW_GENEVE, FLOW_MEGAFLOW, FLOW_REPLY, FLOW_ROUTED, LIMIT_SLOW, Reason, SEGMENT_NAT,
-    SLOT_COMMIT, SLOT_MEGAFLOW, SLOT_SLOW_ENDPOINT,
+    SLOT_COMMIT, SLOT_MEGAFLOW, SLOT_PROVIDER, SLOT_SLOW_ENDPOINT,
 };
 
 use super::{chain, vtep};
@@ -110,6 +111,8 @@ pub fn megaflow(ctx: TcContext) -> i32 {
         let tunnelled = walk.tunnelled();
         if find(walk).is_some() && prepare_output(&packet, walk).is_some() && track(walk).is_some() {
             tail_call::call(&ctx, SLOT_COMMIT);
+        } else if tunnelled && walk.arrival.provider != 0 {
+            tail_call::call(&ctx, SLOT_PROVIDER);
         } else if tunnelled {
             return vtep::enter(&ctx, walk.arrival.by_device);
         } else {
@@ -177,7 +180,9 @@ fn prepare_output(packet: &Packet, walk: &mut Walk) -> Option<()> {
         };
         if walk.pending.load.longest > flow.mtu as usize
             || flow.flags & FLOW_ROUTED != 0 && walk.ip.ttl <= 1
-            || flow.flags & FLOW_ENCAPSULATE != 0 && Tunnel::of(flow, packet, &walk.pending.load).is_err()
+            || flow.flags & FLOW_ENCAPSULATE != 0
+                && Tunnel::of(flow, packet, &walk.pending.load).is_err()
+                && !is_provider(flow.target)
         {
             return None;
         }

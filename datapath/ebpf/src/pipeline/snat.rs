@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::connection::FIN;
+use datapath_common::connection::{FIN, SYN};
 use datapath_common::nat::{TRANSLATION_FLOATING, TRANSLATION_REPLY, TRANSLATION_SNAT};
 use datapath_common::punt::KIND_HELD;
 use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, Reason};
@@ -18,7 +18,7 @@ use crate::base::words::{copy, equal};
 use crate::conntrack::flow;
 use crate::local::punt;
 use crate::nat::inbound::is_direct;
-use crate::nat::{bgp, dnat, floating, outbound, reuse, transit};
+use crate::nat::{bgp, dnat, floating, mss, outbound, reuse, transit};
 
 /// Called by `forward`.
 #[classifier]
@@ -47,7 +47,12 @@ fn try_snat(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         bgp::remember_node(walk);
     }
     match source(walk) {
-        Ok(()) => forward::chain_or_commit(packet, walk),
+        Ok(()) => {
+            if walk.nat.outbound && walk.ip.tcp & SYN != 0 {
+                mss::clamp(packet, walk);
+            }
+            forward::chain_or_commit(packet, walk)
+        }
         Err(_) if walk.nat.held && packet.segment() == 0 && hold(packet, walk) => Ok(Verdict::Taken),
         Err(reason) => Err(reason),
     }

@@ -8,14 +8,15 @@ use datapath_common::gateway::{TRANSIT_IN, TRANSIT_OUT};
 use datapath_common::probe::PROBE_VNI;
 use datapath_common::step::TRANSIT_STEP;
 use datapath_common::{
-    KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE, Settings,
+    FAMILY_VTEP, KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, Reason, SLOT_INGRESS, SLOT_SLOW_UNDERLAY, SLOT_TRANSLATE,
+    Settings,
 };
 
 use super::finish::finish;
 use crate::base::fields::{EXTERNAL_VTEP, Owner};
 use crate::base::headers::{Udp, Vxlan};
 use crate::base::maps::{SEGMENTS, SETTINGS};
-use crate::base::owner::trusts_vtep;
+use crate::base::owner::trusts;
 use crate::function::transit;
 
 use crate::base::packet::Packet;
@@ -32,7 +33,7 @@ use crate::parse::tunnel;
 #[inline(always)]
 pub fn enter(ctx: &TcContext, by_device: bool) -> i32 {
     if let Some(walk) = Walk::resume() {
-        walk.arrival.by_device = by_device;
+        (walk.arrival.by_device, walk.arrival.provider) = (by_device, 0);
         tail_call::call(ctx, SLOT_SLOW_UNDERLAY);
     }
     action(Err(Reason::NoProgram), Owner::NOBODY, Packet::new(ctx).len())
@@ -81,7 +82,10 @@ fn from_underlay(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> R
         host => host?,
     };
     if outer.fragment {
-        return Err(Reason::OuterFragment);
+        // The kernel reassembles an appliance's packet, and hands it to the tunnel device.
+        return (vni == TRANSIT_STEP)
+            .then_some(Verdict::Pass)
+            .ok_or(Reason::OuterFragment);
     }
     outer::check(packet, outer.v4, outer.udp)?;
     let (vni, start) = tunnel::parse(packet, &outer, settings)?;
@@ -135,7 +139,7 @@ fn record(walk: &mut Walk, outer: &Outer, vni: u32) -> Result<u32, Reason> {
     walk.arrival.ecn = outer.ecn;
     walk.arrival.host = match entry::host(&walk.flow.outer) {
         Some(host) => *host,
-        None if trusts_vtep(vni, &walk.flow.outer) => EXTERNAL_VTEP,
+        None if trusts(vni, &walk.flow.outer, FAMILY_VTEP) => EXTERNAL_VTEP,
         None => return Err(Reason::UnknownVtep),
     };
     Ok(walk.arrival.host)

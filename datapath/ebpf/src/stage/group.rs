@@ -3,12 +3,14 @@
 //! (`overlay::model`); `flood.rs` does what is decided here.
 
 use datapath_common::{
-    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_RATE_SHIFT, Segment, UNKNOWN_PORT,
+    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_PROVIDER, SEGMENT_RATE_SHIFT, Segment,
+    UNKNOWN_PORT,
 };
 
+use super::provider;
 use super::switch::target;
 use crate::base::headers::{ETHERNET, Ethernet, MacWords, ether};
-use crate::base::owner::{group, meant_for_all, same, station};
+use crate::base::owner::{group, machines, meant_for_all, same, station};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_EARLY, Walk};
@@ -60,7 +62,7 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
         return Err(Reason::Unrelated);
     }
     meant_for_all(walk, port.vni)?;
-    limited(packet, walk, port, segment)?;
+    limited(packet, walk, port.endpoint, segment)?;
     words::zero(&mut walk.destination_groups);
     connection::name(walk);
     let asked = Ends {
@@ -80,6 +82,14 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
     walk.flood.ip = 1;
     walk.flood.rules = 1;
     everybody(walk, port, segment)
+}
+
+/// Prepares to flood a unicast packet to the external VTEPs, once it has passed conntrack and policy like any other.
+#[inline(never)]
+pub fn to_external_vteps(packet: &Packet, walk: &mut Walk, port: &Port, segment: &Segment) -> Result<(), Reason> {
+    limited(packet, walk, port.endpoint, segment)?;
+    (walk.cache, walk.flood.is_external, walk.flood.ip, walk.flood.rules) = (false, true, 1, 0);
+    everybody(walk, port, segment).map(drop)
 }
 
 /// What rules take for the destination port of a packet that opens no connection.
@@ -113,7 +123,7 @@ pub fn plain(
     } else if same(frame.destination, frame.source) {
         return Err(Reason::UnknownDestination);
     } else {
-        station(port.vni, frame.destination)
+        station(port.vni, frame.destination).or_else(|| machines(port.vni).filter(|_| provider::is_provider(segment)))
     };
     if let Some(station) = known {
         if station.endpoint == port.endpoint {
@@ -124,7 +134,7 @@ pub fn plain(
         }
         // No rule speaks of what neighbours tell each other.
         if ip || frame.ether_type == ether::ARP {
-            limited(packet, walk, port, segment)?;
+            limited(packet, walk, port.endpoint, segment)?;
         }
         target(walk, station);
         walk.flood.sender = port.endpoint;
@@ -136,9 +146,10 @@ pub fn plain(
         };
     }
     if !group(frame.destination) && segment.flags & SEGMENT_FLOOD == 0 {
-        return Err(Reason::UnknownDestination);
+        machines(port.vni).ok_or(Reason::UnknownDestination)?;
+        walk.flood.is_external = true;
     }
-    limited(packet, walk, port, segment)?;
+    limited(packet, walk, port.endpoint, segment)?;
     if length > walk.flow.mtu {
         return Err(Reason::Mtu);
     }
@@ -147,13 +158,13 @@ pub fn plain(
 
 /// A super-packet costs what its segments would.
 #[inline(always)]
-fn limited(packet: &Packet, walk: &Walk, port: &Port, segment: &Segment) -> Result<(), Reason> {
+pub fn limited(packet: &Packet, walk: &Walk, sender: u32, segment: &Segment) -> Result<(), Reason> {
     if limit::take_many(
-        port.endpoint,
+        sender,
         LIMIT_BROADCAST,
         packet.segments(),
         walk.nanoseconds,
-        (segment.flags >> SEGMENT_RATE_SHIFT).into(),
+        ((segment.flags & !SEGMENT_PROVIDER) >> SEGMENT_RATE_SHIFT).into(),
     ) {
         Ok(())
     } else {

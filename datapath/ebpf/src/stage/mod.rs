@@ -4,6 +4,7 @@ pub(crate) mod answer;
 pub(crate) mod group;
 pub(crate) mod martian;
 pub(crate) mod origin;
+pub(crate) mod provider;
 pub(crate) mod related;
 pub(crate) mod route;
 pub(crate) mod sanity;

@@ -1,9 +1,9 @@
 //! What only servers send that the fabric is itself: router advertisements, DHCP.
 
-use datapath_common::{Reason, STATION_SERVER};
+use datapath_common::{FAMILY_SERVER, Reason, STATION_EXTERNAL, STATION_SERVER};
 
 use crate::base::headers::protocol;
-use crate::base::owner::station;
+use crate::base::owner::{station, trusts};
 use crate::base::walk::{IP_LATER, Walk};
 use crate::parse::icmp::{self, ROUTER_ADVERTISEMENT};
 
@@ -14,16 +14,24 @@ const CLIENT6: u32 = 546;
 /// Refuses it, unless the sender may be such a server.
 #[inline(always)]
 pub fn check(walk: &Walk) -> Result<(), Reason> {
-    let client = if walk.ip.v4() { CLIENT4 } else { CLIENT6 };
-    let udp = walk.key.protocol == protocol::UDP.into() && !walk.ip.is(IP_LATER);
-    let dhcp = udp && walk.key.ports & 0xffff == client;
-    if (dhcp || icmp::kind6(&walk.ip) == Some(ROUTER_ADVERTISEMENT)) && !is_server(walk) {
+    if (is_dhcp_reply(walk) || icmp::kind6(&walk.ip) == Some(ROUTER_ADVERTISEMENT)) && !is_server(walk) {
         return Err(Reason::RogueServer);
     }
     Ok(())
 }
 
+/// Whether it goes to a DHCP client's port.
+#[inline(always)]
+pub fn is_dhcp_reply(walk: &Walk) -> bool {
+    let client = if walk.ip.v4() { CLIENT4 } else { CLIENT6 };
+    let udp = walk.key.protocol == protocol::UDP.into() && !walk.ip.is(IP_LATER);
+    udp && walk.key.ports & 0xffff == client
+}
+
 #[inline(never)]
 fn is_server(walk: &Walk) -> bool {
-    station(walk.source_vni, walk.source_mac).is_some_and(|sender| sender.flags & STATION_SERVER != 0)
+    match station(walk.source_vni, walk.source_mac) {
+        Some(sender) if sender.flags & STATION_EXTERNAL == 0 => sender.flags & STATION_SERVER != 0,
+        _ => trusts(walk.source_vni, &walk.key.source, FAMILY_SERVER),
+    }
 }

@@ -28,7 +28,11 @@ pub fn target(walk: &mut Walk, station: &Station) {
         deliver_to(walk, station);
     } else {
         walk.flow.flags |= FLOW_ENCAPSULATE;
-        walk.flow.target = station.peer;
+        walk.flow.target = if station.ifindex == 0 {
+            station.peer
+        } else {
+            station.ifindex
+        };
         walk.flow.endpoint = 0;
     }
 }

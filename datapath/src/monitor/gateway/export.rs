@@ -15,6 +15,7 @@ use rtnetlink::{LinkUnspec, LinkVeth};
 
 use crate::error::Error;
 use crate::sys::devices::create_tap;
+use crate::sys::events::{ANY_LINK, Events, REMOVAL};
 use crate::sys::host_routes::MAIN_TABLE;
 use crate::sys::links::{ALIAS, set_ipv6};
 use crate::sys::netlink::{Link, Netlink};
@@ -30,8 +31,8 @@ const STANDBY_METRIC: u32 = 4001;
 const ROUTE_PROTOCOL: u8 = 77;
 /// FRR 10 forgets the IPv4 routes over a device without an IPv4 address.
 const DEVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 77, 1);
-/// Rounds between checks of the kernel's routes.
-const CHECK_PERIOD: u64 = 50;
+/// The fewest rounds between two checks of the kernel's routes.
+const CHECK_PERIOD: u64 = 5;
 
 /// Prefixes, each with whether the node is ready for it.
 pub(super) type Offers = BTreeMap<IpNet, bool>;
@@ -40,6 +41,7 @@ pub(super) type Offers = BTreeMap<IpNet, bool>;
 pub(super) struct Exporter {
     alias: String,
     tap: Option<File>,
+    events: Option<Events>,
     /// The arguments of the last successful update.
     written: Option<(Offers, bool)>,
 }
@@ -54,6 +56,7 @@ impl Exporter {
         Self {
             alias: alias(node),
             tap: None,
+            events: None,
             written: None,
         }
     }
@@ -70,12 +73,12 @@ impl Exporter {
             .written
             .as_ref()
             .is_some_and(|it| (&it.0, it.1) == (offers, is_complete));
-        if is_unchanged && (offers.is_empty() || !round.is_multiple_of(CHECK_PERIOD)) {
+        if is_unchanged && (offers.is_empty() || !round.is_multiple_of(CHECK_PERIOD) || !self.may_be_damaged()?) {
             return Ok(());
         }
         let (former, _) = self.written.take().unwrap_or_default();
         if offers.is_empty() && (is_complete || former.is_empty()) {
-            self.tap = None;
+            (self.tap, self.events) = (None, None);
             let standby = netlink.link_named(STANDBY).await?;
             if let Some(standby) = standby.filter(|it| is_complete && it.alias == self.alias) {
                 netlink.delete(&standby).await?;
@@ -107,6 +110,16 @@ impl Exporter {
         Ok(())
     }
 
+    /// Whether an interface has changed, or a route or address was removed, since the last call.
+    fn may_be_damaged(&mut self) -> Result<bool, Error> {
+        let events = self
+            .events
+            .take()
+            .filter(|events| !events.is_closed())
+            .map_or_else(Events::subscribe, Ok)?;
+        Ok(self.events.insert(events).take() & (ANY_LINK | REMOVAL) != 0)
+    }
+
     /// Returns the indexes of the ready and the standby device.
     async fn devices(&mut self, netlink: &Netlink) -> Result<(u32, u32), Error> {
         let standby = match netlink.link_named(STANDBY).await? {
@@ -127,8 +140,12 @@ impl Exporter {
             self.tap = Some(create_tap(READY, false)?);
         }
         let ready = netlink.existing_link(READY).await?;
+        let addresses = netlink.addresses().await?;
         for link in [&ready, &standby] {
-            if !link.up || link.mac != EXPORT_MAC {
+            let has_address = addresses
+                .iter()
+                .any(|address| address.ifindex == link.ifindex && address.ip == DEVICE_ADDRESS);
+            if !link.up || link.mac != EXPORT_MAC || !has_address {
                 self.configure(netlink, link).await?;
             }
         }

@@ -13,6 +13,7 @@ use super::segment::Segment;
 use crate::error::Error;
 use crate::sys::links::is_ours;
 use crate::sys::netlink::Netlink;
+use crate::sys::vlan_veth;
 
 /// Rounds between readings of the host's addresses.
 const PERIOD: u32 = 50;
@@ -120,7 +121,7 @@ impl GatewayNode {
         let known = self.segment.take();
         let link = link.ok_or("does not exist")?;
         let mac = Mac::try_from(link.mac).map_err(|_| "is not Ethernet")?;
-        if is_ours(&link) || link.master.is_some() {
+        if is_ours(&link) && !vlan_veth::has_alias(&link) || link.master.is_some() {
             return Err("belongs to a workload, bridge or bond".to_owned());
         }
         let segment = match known.filter(|it| (it.ifindex, it.mac) == (link.ifindex, mac)) {

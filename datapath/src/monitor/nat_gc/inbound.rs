@@ -1,13 +1,16 @@
 //! Lists the load-balanced connections from outside that end on this host, and records those of other hosts.
 //!
 //! A gateway node resets the clients of a lost backend, if it knows their connections. It learns them from packets, so it
-//! misses those that are idle or pass another node. The backend's host therefore reports them to all gateway nodes.
+//! misses those that are idle or pass another node. The backend's host therefore reports them to all gateway nodes. This also lets
+//! a UDP session keep its backend when it moves to another node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use datapath_common::connection::elapsed;
-use datapath_common::nat::{StationChoice, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE, Translation};
+use datapath_common::connection::{State, elapsed};
+use datapath_common::nat::{
+    Choice, StationChoice, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP, Translation,
+};
 use datapath_common::{Address, ConnectionKey, StationKey};
 use overlay::name::{Mac, Vni};
 use serde::{Deserialize, Serialize};
@@ -19,7 +22,7 @@ use crate::monitor::conntrack_gc::{milliseconds, seconds};
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::{address, ip};
 
-/// An established TCP connection from outside to a load balancer.
+/// An established connection from outside to a load balancer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct InboundConnection {
     /// The FDB key of the backend.
@@ -28,6 +31,27 @@ pub struct InboundConnection {
     frontend: SocketAddr,
     /// The conntrack zone, as in a key's protocol field.
     zone: u32,
+    /// `None` for TCP.
+    udp: Option<UdpSession>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct UdpSession {
+    backend: IpAddr,
+    /// It changes often enough for the session to be reported again before the gateway nodes forget it.
+    period: u32,
+}
+
+impl InboundConnection {
+    fn key(&self, domain: u32, protocol: u32) -> ConnectionKey {
+        ConnectionKey {
+            domain,
+            ports: u32::from(self.client.port()) << 16 | u32::from(self.frontend.port()),
+            protocol: self.zone | protocol,
+            source: address(self.client.ip()),
+            destination: address(self.frontend.ip()),
+        }
+    }
 }
 
 impl NatTables {
@@ -36,9 +60,9 @@ impl NatTables {
         const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
         let (edges, now) = (self.edges.current(), seconds());
         let backends: HashMap<_, _> = edges.values().flat_map(|edge| local_endpoints(&edge.local)).collect();
-        let is_wanted = |key: &ConnectionKey, entry: &Translation| {
+        let is_wanted = |_: &ConnectionKey, entry: &Translation| {
             entry.flags & (FROM_OUTSIDE | TRANSLATION_REPLY) == FROM_OUTSIDE
-                && key.ip_protocol() == TCP
+                && entry.flags & TRANSLATION_TFTP == 0
                 && elapsed(entry.created, now) > 1
         };
         let mut connections = BTreeMap::<_, BTreeSet<_>>::new();
@@ -49,6 +73,10 @@ impl NatTables {
                     client: SocketAddr::new(ip(key.source), (key.ports >> 16) as u16),
                     frontend: SocketAddr::new(ip(key.destination), key.ports as u16),
                     zone: key.zone(),
+                    udp: (key.ip_protocol() != TCP).then(|| UdpSession {
+                        backend: ip(entry.opposite.source),
+                        period: now / (State::TwoWay.timeout() / 2),
+                    }),
                 });
             }
         }
@@ -77,14 +105,8 @@ pub(crate) fn record(
     are_closed: bool,
 ) -> Result<(), Error> {
     let mut changed = Vec::new();
-    for connection in connections {
-        let key = ConnectionKey {
-            domain,
-            ports: u32::from(connection.client.port()) << 16 | u32::from(connection.frontend.port()),
-            protocol: connection.zone | TCP,
-            source: address(connection.client.ip()),
-            destination: address(connection.frontend.ip()),
-        };
+    for connection in connections.iter().filter(|connection| connection.udp.is_none()) {
+        let key = connection.key(domain, TCP);
         let choice = StationChoice {
             station: StationKey {
                 vni: connection.backend.0.get(),
@@ -99,6 +121,36 @@ pub(crate) fn record(
         // A closed connection's tuple may already belong to another backend.
         if known.map_or(!are_closed, |known| known.closed != choice.closed) {
             changed.push((key, choice));
+        }
+    }
+    choices.put(&changed).map_err(|stopped| stopped.error)
+}
+
+/// Writes the report's open UDP sessions into `CHOICES`. A choice that is in use here stays.
+pub(crate) fn record_sessions(
+    choices: &MapHandle<ConnectionKey, Choice>,
+    domain: u32,
+    connections: &[InboundConnection],
+) -> Result<(), Error> {
+    let (mut changed, seen) = (Vec::new(), seconds());
+    for connection in connections {
+        let Some(session) = connection.udp else { continue };
+        let (key, backend) = (
+            connection.key(domain, nix::libc::IPPROTO_UDP as u32),
+            address(session.backend),
+        );
+        if choices
+            .get(&key)?
+            .is_none_or(|known| known.backend == backend || elapsed(known.seen, seen) >= State::TwoWay.timeout())
+        {
+            changed.push((
+                key,
+                Choice {
+                    backend,
+                    seen,
+                    ..Choice::ZERO
+                },
+            ));
         }
     }
     choices.put(&changed).map_err(|stopped| stopped.error)

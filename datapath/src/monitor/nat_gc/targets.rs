@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External};
 use datapath_common::nat::{
-    NatKey, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT, TRANSLATION_TFTP,
-    Translation,
+    NatKey, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
+    TRANSLATION_TFTP, Translation,
 };
 use datapath_common::{Address, ConnectionKey, StationKey};
 
@@ -96,6 +96,14 @@ impl Targets {
             self.workloads.contains_key(&(zone, entry.opposite.source))
         } else if is(TRANSLATION_SERVICE) {
             self.serve(key, entry.opposite.source)
+        } else if !is(TRANSLATION_INBOUND)
+            && key.ip_protocol() != TCP
+            && workload
+                .zip(self.service(key))
+                .is_some_and(|(client, service)| client.router_mac == service.router_mac)
+        {
+            // The flow is older than the load balancer that now has its destination.
+            false
         } else if is(TRANSLATION_FLOATING) {
             // The floating IP of a detached endpoint is not programmed, but still belongs to that endpoint.
             self.external(outer).map_or(workload.is_none(), |it| {
@@ -114,21 +122,22 @@ impl Targets {
     /// Whether a load balancer's connection may keep its backend. For TCP the backend only has to exist; for other
     /// protocols it must still be in the pool.
     pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
+        self.service(tuple).is_some_and(|service| match tuple.ip_protocol() {
+            TCP => self.workloads.contains_key(&(tuple.zone(), backend)),
+            _ => self
+                .pools
+                .get(&service.pool)
+                .is_some_and(|pool| pool.binary_search(&backend).is_ok()),
+        })
+    }
+
+    fn service(&self, tuple: &ConnectionKey) -> Option<&Service> {
         let key = NatKey {
             domain: tuple.domain,
             number: tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
             address: tuple.destination,
         };
-        self.tables
-            .services
-            .get(&key)
-            .is_some_and(|service| match tuple.ip_protocol() {
-                TCP => self.workloads.contains_key(&(tuple.zone(), backend)),
-                _ => self
-                    .pools
-                    .get(&service.pool)
-                    .is_some_and(|pool| pool.binary_search(&backend).is_ok()),
-            })
+        self.tables.services.get(&key)
     }
 
     /// Whether the connection goes to a load balancer's external address, and its backend's FDB entry is gone.

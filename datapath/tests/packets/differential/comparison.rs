@@ -71,6 +71,7 @@ impl Observed {
     /// Checks the result against the model's verdict. The error describes the mismatch.
     pub(crate) fn agrees(&self, place: Setting<'_>, sent: &TestPacket, verdict: &Verdict) -> Result<(), String> {
         let right = match verdict {
+            Verdict::Vlan { .. } => unreachable!("`provider.rs` compares these"),
             Verdict::Pass => self.passed && self.out == sent.packet,
             Verdict::Deliver {
                 domain,

@@ -23,7 +23,7 @@ pub(crate) fn refuse(world: &World, sent: &TestPacket, verdict: &Verdict, accoun
     let is_asked = match verdict {
         Verdict::Deliver { .. } | Verdict::Encapsulate { .. } => true,
         Verdict::Drop { reason, .. } => matches!(reason, Reason::Mtu | Reason::NoRoute | Reason::Ecn),
-        Verdict::Pass | Verdict::Flood { .. } | Verdict::Reply(_) => false,
+        Verdict::Pass | Verdict::Vlan { .. } | Verdict::Flood { .. } | Verdict::Reply(_) => false,
     };
     let owner = account.owner.as_ref().map(|(domain, _)| domain);
     let mut plans = world.plans.iter().filter(|plan| plan.functions);

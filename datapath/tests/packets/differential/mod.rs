@@ -35,6 +35,7 @@ mod odd;
 mod owners;
 mod plan;
 mod programs;
+mod provider;
 mod rng;
 mod routes;
 mod rules;

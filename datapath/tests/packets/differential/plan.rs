@@ -189,7 +189,9 @@ impl Net {
     fn seen(&self, number: usize, flood: bool) -> NetworkView {
         let subnets: Vec<Subnet> = subnets(number).map(|net| net.try_into().unwrap()).into();
         NetworkView {
+            vlan_taken_by: None,
             spec: NetworkSpec {
+                provider: None,
                 description: Default::default(),
                 subnets: subnets.try_into().unwrap(),
                 vni: Some(Vni::try_from(u64::from(self.vni)).unwrap()),
@@ -263,7 +265,9 @@ impl Endpoint {
             },
         };
         EndpointView {
+            leased: None,
             spec: EndpointSpec {
+                trunk: None,
                 description: Default::default(),
                 network: name(self.network),
                 mac: Some(self.mac()),

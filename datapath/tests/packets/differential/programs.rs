@@ -83,21 +83,7 @@ impl Kernel {
         let namespace = namespace();
         let mut bench = Harness::small();
         let chain = chain::install_chain(&mut bench, 0, &[(&TestFunction::of("picky", functions::PROGRAM), 0)]);
-        let [v4, v6] = tunnel_ends(HERE);
-        let (IpAddr::V4(ipv4), IpAddr::V6(ipv6)) = (v4, v6) else {
-            panic!("an IPv4 and an IPv6 address")
-        };
-        let config = Config {
-            bpffs: "/".into(),
-            node: node(HERE),
-            ipv4: Some(ipv4),
-            ipv6: Some(ipv6),
-            port: VXLAN,
-            geneve_port: GENEVE,
-            strict_vxlan: false,
-            connections: datapath::CONNECTIONS_MAX,
-        };
-        let maps = MapWriter::open(bench.loaded(), &config).expect("the maps are those of this build");
+        let maps = MapWriter::open(bench.loaded(), &config()).expect("the maps are those of this build");
         Self {
             harness: bench,
             maps,
@@ -440,7 +426,7 @@ pub(crate) fn address(address: IpAddr) -> Address {
 }
 
 /// Moves this thread into a new anonymous network namespace that has the uplinks. It lives until its last user is gone.
-fn namespace() -> File {
+pub(super) fn namespace() -> File {
     unshare(CloneFlags::CLONE_NEWNET).expect("root may make one");
     for arguments in [
         "link set lo up",
@@ -493,5 +479,23 @@ pub(crate) fn peer(world: &World, local: IpAddr, remote: IpAddr) -> Peer {
         flags: PEER_RESOLVED,
         source_mac: [2, 0xee, 0, 1, family, last % 2],
         next_hop_mac: [2, 0xee, 0, 2, family, last],
+    }
+}
+
+pub(super) fn config() -> Config {
+    let [v4, v6] = tunnel_ends(HERE);
+    let (IpAddr::V4(ipv4), IpAddr::V6(ipv6)) = (v4, v6) else {
+        panic!("an IPv4 and an IPv6 address")
+    };
+    Config {
+        providers: Default::default(),
+        bpffs: "/".into(),
+        node: node(HERE),
+        ipv4: Some(ipv4),
+        ipv6: Some(ipv6),
+        port: VXLAN,
+        geneve_port: GENEVE,
+        strict_vxlan: false,
+        connections: datapath::CONNECTIONS_MAX,
     }
 }

@@ -181,6 +181,7 @@ impl Scene<'_> {
             Verdict::Deliver { .. } => "deliver",
             Verdict::Encapsulate { .. } => "encapsulate",
             Verdict::Flood { .. } => "flood",
+            Verdict::Vlan { .. } => "vlan",
             Verdict::Reply(_) => "reply",
             Verdict::Drop { reason, .. } => reason.name(),
         };

@@ -40,6 +40,7 @@ impl Statistics {
             Verdict::Deliver { .. } => "deliver",
             Verdict::Encapsulate { .. } => "encapsulate",
             Verdict::Flood { .. } => "flood",
+            Verdict::Vlan { .. } => "vlan",
             Verdict::Reply(_) => "reply",
             Verdict::Drop { error: None, .. } => "drop",
             Verdict::Drop { error: Some(_), .. } => "told",

@@ -9,7 +9,13 @@ use overlay::model;
 /// A drop reason, why it is not compared, the source of the file that tests it, and the test's name.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 24] = [
+const ELSEWHERE: [Row; 25] = [
+    (
+        Reason::NoProvider,
+        "the model has no interfaces",
+        include_str!("provider.rs"),
+        "provider_network_forwards_like_the_model",
+    ),
     encryption(Reason::NoEncryption),
     encryption(Reason::NotEncrypted),
     (

@@ -65,6 +65,7 @@ pub(super) fn shared_interfaces(store: &ObjectStore, plans: &[Plan]) -> Vec<Stri
     }
     let warnings = users.into_iter().flat_map(|(node, interfaces)| {
         let shared = interfaces.into_iter().filter(|(_, names)| names.len() > 1);
+        let node = node.as_str().replace('_', " ");
         shared.map(move |(interface, names)| {
             format!(
                 "{interface} on {node} can carry only one of the endpoints {}",

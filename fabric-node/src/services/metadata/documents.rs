@@ -18,6 +18,8 @@ pub(super) fn find(workload: &Workload, path: &str) -> Option<String> {
     match Vec::from_iter(path.split('/').filter(|it| !it.is_empty()))[..] {
         [] => Some("2009-04-04\nlatest".into()),
         ["openstack"] => Some("2012-08-10\nlatest".into()),
+        // cloudbase-init takes a later version as the promise that it can post a password.
+        ["openstack", version, ..] if !matches!(version, "2012-08-10" | "latest") => None,
         ["openstack", _] if user_data.is_empty() => Some("meta_data.json".into()),
         ["openstack", _] => Some("meta_data.json\nuser_data".into()),
         ["openstack", _, "meta_data.json"] => Some(instance.openstack()),
@@ -70,7 +72,8 @@ impl Instance<'_> {
         let address = self.workload.port.addresses.keys().find(|it| it.is_ipv4());
         let mut values = BTreeMap::from([
             ("ami-launch-index".to_owned(), "0".to_owned()),
-            ("instance-id".to_owned(), self.id()),
+            // CirrOS waits for an ID with this prefix.
+            ("instance-id".to_owned(), format!("i-{}", self.id())),
             ("hostname".to_owned(), self.host_name()),
             ("local-hostname".to_owned(), self.host_name()),
             ("mac".to_owned(), self.workload.port.mac.to_string()),

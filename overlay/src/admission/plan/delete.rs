@@ -106,9 +106,13 @@ pub fn delete(
 /// The objects that need this one, directly or not, in deletion order.
 fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label)> {
     let mut gone = BTreeSet::from([(kind, name)]);
-    // References lead to earlier kinds, so one pass finds all.
-    for later in Kind::ALL.into_iter().filter(|later| *later > kind) {
-        for other in contents.names(later) {
+    // References lead to earlier kinds, except from a subport to its parent, so one pass finds all.
+    for later in Kind::ALL.into_iter().filter(|later| *later >= kind) {
+        for other in if later == kind {
+            Default::default()
+        } else {
+            contents.names(later)
+        } {
             let needs = |spec: Spec| {
                 spec.references()
                     .into_iter()
@@ -117,6 +121,17 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
             };
             if kind == Kind::Domain || contents.get(later, other).is_some_and(needs) {
                 gone.insert((later, other));
+            }
+        }
+        if later == Kind::Endpoint {
+            for (subport, spec) in contents.endpoints.iter() {
+                if spec
+                    .trunk
+                    .as_ref()
+                    .is_some_and(|trunk| gone.contains(&(later, &trunk.parent)))
+                {
+                    gone.insert((later, subport));
+                }
             }
         }
     }

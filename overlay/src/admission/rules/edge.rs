@@ -302,6 +302,9 @@ impl<'a> Rules<'a> {
 
     fn assignable(&self, network: &Label, subnet: Subnet, address: IpAddr) -> Result<(), Fault> {
         let (spec, _) = &self.contents.networks[network];
+        if spec.provider.is_some() {
+            return Err(Fault::Field("the address lies in a provider network"));
+        }
         if spec.unrouted_subnets.contains(&subnet) {
             return Err(Fault::Field("the address lies in an unrouted subnet"));
         }
@@ -409,6 +412,7 @@ fn gateway_fields(spec: &GatewaySpec) -> Checked {
     let on_segment = through_nodes && spec.bgp.is_none();
     for (path, set) in [
         ("spec.interface", spec.interface.is_some()),
+        ("spec.vlan", spec.vlan.is_some()),
         ("spec.nextHops", !spec.next_hops.is_empty()),
         ("spec.virtualAddresses", !spec.virtual_addresses.is_empty()),
     ] {
@@ -420,6 +424,7 @@ fn gateway_fields(spec: &GatewaySpec) -> Checked {
         ("spec.bgp", spec.bgp.is_some(), through_nodes, false),
         ("spec.nodes", !spec.nodes.is_empty(), through_nodes, through_nodes),
         ("spec.interface", spec.interface.is_some(), true, on_segment),
+        ("spec.vlan", spec.vlan.is_some(), through_nodes, false),
         ("spec.nextHops", !spec.next_hops.is_empty(), through_nodes, on_segment),
         (
             "spec.snatAddresses",

@@ -19,6 +19,10 @@ impl Check<'_> {
             ("spec.evpn.vteps", "VTEPs must have IPv4 addresses")
         } else if evpn.accept.is_empty() {
             ("spec.evpn.accept", "list the addresses that external machines may use")
+        } else if !evpn.dhcp_servers.iter().all(|server| evpn.accepts(*server)) {
+            ("spec.evpn.dhcpServers", "`accept` must include each server")
+        } else if !evpn.dhcp_servers.is_empty() && given.dhcp.as_ref().is_some_and(|dhcp| dhcp.enabled) {
+            ("spec.evpn.dhcpServers", "it excludes `dhcp`")
         } else {
             return;
         };

@@ -11,6 +11,7 @@ pub mod privilege;
 pub mod quota;
 pub mod refusal;
 mod routing;
+mod vlan;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -103,10 +104,16 @@ pub(super) fn check(
             Spec::Domain(given) if given.encapsulation == Encapsulation::Geneve && !given.encryption.is_none() => {
                 check.refuse(index, "spec.encryption", Rule::EncryptedGeneve);
             }
-            Spec::Domain(given) => check.stretched_domain(index, given),
+            Spec::Domain(given) => {
+                check.stretched_domain(index, given);
+                check.unencrypted_providers(index, given);
+            }
             Spec::Network(given) => check.network(index, &object.name, given),
             Spec::Endpoint(given) => check.endpoint(index, &object.name, given),
-            Spec::Router(given) => check.router(index, &object.name, given),
+            Spec::Router(given) => {
+                check.router(index, &object.name, given);
+                check.routed_providers(index, given);
+            }
             Spec::SecurityPolicy(_)
             | Spec::Gateway(_)
             | Spec::FloatingIP(_)
@@ -137,6 +144,7 @@ impl Check<'_> {
         self.metadata_address(index, given);
         self.vni(index, name, given);
         self.evpn(index, given);
+        self.provider(index, name, given);
         self.router_addresses(index, name, given);
         self.allocation_ranges(index, given);
         self.check_removed_subnets(index, name, given);
@@ -247,6 +255,7 @@ impl Check<'_> {
         self.mac(index, name, given);
         self.allowed_macs(index, name, given);
         self.binding(index, given);
+        self.trunk(index, name, given);
         for &address in given.addresses.iter() {
             if let Some(rule) = self.address(index, name, &given.network, network, address) {
                 self.refuse(index, "spec.addresses", rule);

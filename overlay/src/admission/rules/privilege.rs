@@ -111,6 +111,7 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
             ("spec.encapsulation", json!(it.encapsulation)),
             ("spec.encryption", json!(it.encryption)),
             ("spec.quota", json!(it.quota)),
+            ("spec.dscp", json!(it.dscp)),
         ],
         Spec::Network(it) => vec![
             (
@@ -118,6 +119,7 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 json!(it.dns.as_ref().filter(|it| it.enabled).map(|it| &it.forwarders)),
             ),
             ("spec.evpn", json!(it.evpn)),
+            ("spec.provider", json!(it.provider)),
             ("spec.multicastRate", json!(it.multicast_rate)),
             (
                 "spec.metadata.proxy",

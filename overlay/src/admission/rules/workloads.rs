@@ -41,12 +41,14 @@ impl Check<'_> {
     pub(super) fn binding(&mut self, index: usize, given: &EndpointSpec) {
         let Some(binding) = &given.binding else { return };
         let name = binding.interface.clone();
-        let mut nodes = std::iter::once(&binding.node).chain(&binding.standby_node);
+        let mut nodes = binding.fixed_node().into_iter().chain(&binding.standby_node);
         let (path, why) = if binding.host && (!name.is_empty() || binding.standby_node.is_some()) {
             (
                 "spec.binding.host",
                 "it excludes `interface` and `standbyNode`".to_owned(),
             )
+        } else if binding.fixed_node().is_none() && (binding.host || binding.standby_node.is_some()) {
+            ("spec.binding.node", "`host` and `standbyNode` need it".to_owned())
         } else if !binding.host && name.is_empty() {
             (
                 "spec.binding.interface",

@@ -15,6 +15,7 @@ pub use super::contents::Contents;
 use super::externals::Externals;
 use crate::compile::incremental::Records;
 use crate::object::age::acquired_at;
+use crate::object::vlan::ProviderVlan;
 use crate::object::{Kind, Object, Spec};
 use crate::types::name::{DomainName, EndpointName, NetworkName};
 use crate::view::claims;
@@ -186,6 +187,20 @@ impl Catalogue {
     #[must_use]
     pub fn domain(&self, domain: &DomainName) -> Option<&Contents> {
         self.domains.get(domain).map(Arc::as_ref)
+    }
+
+    /// The provider networks on a VLAN.
+    pub(crate) fn networks_on<'a>(
+        &'a self,
+        vlan: &'a ProviderVlan,
+    ) -> impl Iterator<Item = (&'a DomainName, &'a NetworkName)> {
+        self.domains.iter().flat_map(move |(domain, contents)| {
+            let networks = contents
+                .networks
+                .iter()
+                .filter(move |(_, (spec, _))| spec.vlan().as_ref() == Some(vlan));
+            networks.map(move |(name, _)| (domain, name))
+        })
     }
 
     /// The network that owns each VNI.

@@ -13,6 +13,8 @@ pub(crate) enum AssignedAddress {
     Address(IpAddr),
     /// A single address in `allowedAddresses`.
     Allowed(IpAddr),
+    /// A subport's VLAN ID.
+    Tag(u16),
 }
 
 /// Cheap to clone. A name is `None` only as the start of a range.
@@ -43,4 +45,5 @@ fn addresses(spec: &EndpointSpec) -> impl Iterator<Item = AssignedAddress> {
     let allowed = spec.allowed_addresses.iter().filter_map(|prefix| prefix.host_address());
     own.chain(allowed.map(AssignedAddress::Allowed))
         .chain(spec.mac.map(AssignedAddress::Mac))
+        .chain(spec.trunk.as_ref().map(|trunk| AssignedAddress::Tag(trunk.vlan.get())))
 }

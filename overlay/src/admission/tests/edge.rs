@@ -6,7 +6,7 @@ const NAT: &str = "router: core, mode: nat, nodes: [a], interface: ext0, nextHop
 const WEB: &str = "ports: [{port: 80}], backends: {selector: {}}";
 
 /// Applies objects written as `KIND DOMAIN NAME FIELDS`. `NAT` and `WEB` expand to the constants above.
-fn try_apply(catalogue: &mut Catalogue, objects: &[&str]) -> String {
+pub(super) fn try_apply(catalogue: &mut Catalogue, objects: &[&str]) -> String {
     let documents = objects.iter().map(|it| {
         let it = it.replace("NAT", NAT).replace("WEB", WEB);
         let [kind, domain, name, fields] = it.splitn(4, ' ').collect::<Vec<_>>()[..] else {

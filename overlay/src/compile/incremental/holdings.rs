@@ -67,6 +67,15 @@ impl EndpointResources {
         let body = version.body.as_ref();
         if let Some(Ok(Spec::Endpoint(spec))) = body.map(|body| Spec::decode(Kind::Endpoint, body)) {
             self.resources.extend(spec_resources(&spec));
+            let key = Learned::key(name);
+            let learned = Vec::from_iter(
+                records
+                    .said(&key)
+                    .filter_map(|fact| Learned::decode(fact.body.as_ref()?).ok()),
+            );
+            let leases = learned.iter().filter_map(|learned| learned.lease()?.address);
+            self.resources
+                .extend(leases.map(|address| Resource::address(&spec.network, address)));
             if !spec.may_share_addresses() {
                 return;
             }
@@ -77,11 +86,7 @@ impl EndpointResources {
             if attachments.any(|it| it.binding == Binding::Host) {
                 self.resources.insert(Resource::host_port());
             }
-            let key = Learned::key(name);
-            let facts = records
-                .said(&key)
-                .filter_map(|fact| Learned::decode(fact.body.as_ref()?).ok());
-            for announced in facts.flat_map(|learned| learned.0) {
+            for announced in learned.into_iter().flat_map(|learned| learned.0) {
                 self.resources
                     .insert(Resource::of(spec.network.as_str(), ResourceKind::Mac(announced.mac)));
                 self.resources.extend(

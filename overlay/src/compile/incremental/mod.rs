@@ -224,12 +224,22 @@ impl IncrementalState {
 
     fn insert_entry(&mut self, (vni, mac): (Vni, Mac), station: &FdbEntry, view: &View) {
         let (endpoint, place, identity) = (station.endpoint.clone(), station.place, station.identity);
-        if let Location::External(_) = place {
+        if let Location::External(_) | Location::Unknown = place {
             // Only a full compile changes external machines, but a policy change must update their groups.
-            let mut networks = view.networks.values().filter(|it| it.spec.vni == Some(vni));
-            return networks
-                .find_map(|it| it.spec.evpn.as_ref().filter(|it| it.labels.identity() == identity))
-                .map_or((), |evpn| self.identities.add(identity, &evpn.labels));
+            let specs = view
+                .networks
+                .values()
+                .map(|network| &network.spec)
+                .filter(|spec| spec.vni == Some(vni));
+            let mut labels = specs.flat_map(|spec| {
+                spec.evpn
+                    .iter()
+                    .map(|evpn| &evpn.labels)
+                    .chain(spec.provider.iter().map(|provider| &provider.labels))
+            });
+            return labels
+                .find(|labels| labels.identity() == identity)
+                .map_or((), |labels| self.identities.add(identity, labels));
         }
         if station.sharing.as_ref().is_some_and(|sharing| sharing.secondary) {
             return self.secondary.entry(endpoint).or_default().push((vni, mac));

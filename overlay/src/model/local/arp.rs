@@ -54,6 +54,11 @@ pub(crate) fn answer(
     if arp.mac != sender.mac.octets() || !(probe || sender.may_use(IpAddr::V4(arp.sender))) {
         return Err(Reason::NeighbourSpoof);
     }
+    if sender.machines().is_some()
+        && !(arp.request && matches!(sender.owner(arp.target.into()), Some(Owner::Router(_))))
+    {
+        return Ok(None);
+    }
     if !arp.request || arp.target == arp.sender {
         let unknown = sender.owner(IpAddr::V4(arp.sender)).is_none();
         let asked = !arp.request && sender.is_remote_mac(destination);
@@ -73,6 +78,17 @@ pub(crate) fn answer(
         }
         None if floods || sender.is_in_allowed_prefix(arp.target.into()) => Ok(None),
         None => Err(Reason::UnknownNeighbour),
+    }
+}
+
+/// The target of a valid request that is no announcement.
+pub(crate) fn requested(packet: &[u8]) -> Result<Option<IpAddr>, Reason> {
+    match read(packet) {
+        Err(Reason::Truncated) => Err(Reason::Truncated),
+        arp => Ok(arp
+            .ok()
+            .filter(|arp| arp.request && arp.sender != arp.target)
+            .map(|arp| arp.target.into())),
     }
 }
 

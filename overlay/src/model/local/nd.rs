@@ -49,11 +49,14 @@ pub(crate) fn answer(
 ) -> Result<Option<Verdict>, Reason> {
     let target = target(ip, message)?;
     let address = IpAddr::V6(target);
-    let floods = floods || owner::is_link_local64(address) || sender.is_in_allowed_prefix(address);
+    let is_provider = sender.machines().is_some();
+    let floods = floods || is_provider || owner::is_link_local64(address) || sender.is_in_allowed_prefix(address);
     let own = sender.owns_exactly(address);
     let host = sender.ingress.host_mac.is_some_and(|mac| target == mac.link_local());
     let owner = sender.owner(address);
     match (message[0] == SOLICITATION, owner) {
+        (true, Some(Owner::Station(..))) if is_provider => Ok(None),
+        (false, _) if own && is_provider => Ok(None),
         (false, _) if own && sender.is_remote_mac(destination) => Ok(None),
         (false, _) if own => Err(Reason::Gratuitous),
         (false, None) if floods && sender.may_use(address) => Ok(None),

@@ -125,7 +125,10 @@ impl Sender<'_> {
             if router.is_some_and(|router| router.mac.octets() == destination) {
                 return Err(Reason::RouterPort.into());
             }
-            if let Some((_, station)) = owner::fdb_lookup(self.domain, segment.vni, destination) {
+            if let Some(station) = owner::fdb_lookup(self.domain, segment.vni, destination)
+                .map(|(_, station)| station)
+                .or(self.machines())
+            {
                 let verdict = if fits {
                     self.deliver_or_encapsulate(segment, station, frame.to_vec())
                 } else {
@@ -153,6 +156,13 @@ impl Sender<'_> {
         account: &mut Account,
     ) -> Result<Verdict, Reason> {
         let endpoints = receivers(self.domain, segment, Some(self.port.mac), asked, account);
+        if self.machines().is_some() {
+            return Ok(Verdict::Vlan {
+                vni: segment.vni,
+                endpoints,
+                frame: frame.to_vec(),
+            });
+        }
         let mut hosts = BTreeMap::new();
         for host in &segment.members {
             match self.path(*host, frame.len()) {

@@ -12,6 +12,7 @@ use super::conntrack::Connections;
 use super::owner::SenderKey;
 use crate::model::Reason;
 use crate::model::parse::transport::{Message, Transport, Tuple};
+use crate::types::name::Mac;
 
 /// The length of the ICMP header, and the minimum of the upper layer that an error must quote.
 const ICMP: usize = 8;
@@ -20,9 +21,10 @@ const UPPER: usize = 8;
 /// Checks that an error quotes a live connection, and that its sender may use one of that connection's addresses.
 pub(crate) fn check(connections: &Connections, error: &CheckedPacket<'_>, sender: SenderKey) -> Result<(), Reason> {
     let (source, destination, transport) = quoted(error).ok_or(Reason::Unrelated)?;
-    if ![destination, source]
-        .into_iter()
-        .any(|end| sender.may_use(error.domain, end))
+    if sender.mac != Mac::MACHINES
+        && ![destination, source]
+            .into_iter()
+            .any(|end| sender.may_use(error.domain, end))
     {
         return Err(Reason::Unrelated);
     }

@@ -28,8 +28,13 @@ impl Tracer {
         if path.tuples.len() == 1 && is_martian(path.tuple.source.ip(), to, false) {
             return path.dropped("martian", None, format!("{to} is not a valid unicast address"));
         }
+        if router.is_some_and(|(_, router)| router.addresses.values().any(|own| own.contains_key(&to))) {
+            return self.local(path, from);
+        }
+        if let Some(provider) = &segment.services.provider {
+            return self.send_on_vlan(path, from, provider);
+        }
         match router {
-            Some((_, it)) if it.addresses.values().any(|own| own.contains_key(&to)) => self.local(path, from),
             _ if is_link_local(to) || segment.services.subnets.iter().any(|it| it.contains(to)) => {
                 self.switch(path, Some(from), from.network, to)
             }

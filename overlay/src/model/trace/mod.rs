@@ -6,9 +6,10 @@ mod forward;
 mod host;
 mod path;
 mod policy;
+mod provider;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use membership::id::{Label, NodeId};
@@ -37,7 +38,7 @@ pub struct Tracer {
     pub routing: BTreeMap<(NodeId, IpAddr), HostRouting>,
     /// The FDB keys of the host ports.
     host_port_keys: Vec<(Vni, Mac)>,
-    /// Stands for any external machine of a network that uses EVPN.
+    /// Stands for any external machine of a network with EVPN or a provider.
     machines: BTreeMap<NetworkName, FdbEntry>,
     /// Endpoints and load balancers by address.
     pub names: HashMap<IpAddr, Label>,
@@ -90,7 +91,7 @@ impl Tracer {
     /// Compiles the domain for a host that has all networks and no endpoint.
     #[must_use]
     pub fn new(view: View) -> Self {
-        let (domain, policies) = compile_all(
+        let (domain, _) = compile_all(
             &view,
             NodeId::of_key(&[0; 32]),
             &view.networks.keys().cloned().collect(),
@@ -111,10 +112,11 @@ impl Tracer {
             let all = member.floating.iter();
             all.map(|(inner, external)| (*external, (*inner, member.station.0)))
         });
-        let machines = domain.networks.iter().filter_map(|(name, it)| {
-            let spec = &it.stretch.as_ref()?.spec;
-            let entry = compile::evpn::fdb_entry(spec, &policies.selectors, None, Ipv4Addr::UNSPECIFIED);
-            Some((name.clone(), entry))
+        let machines = domain.networks.iter().filter_map(|(name, segment)| {
+            Some((
+                name.clone(),
+                domain.stations.get(&(segment.vni, Mac::MACHINES))?.clone(),
+            ))
         });
         let host_ports = domain
             .stations
@@ -182,7 +184,10 @@ impl Tracer {
     #[must_use]
     pub fn paths(&self, tuple: Tuple, backend: Option<SocketAddr>) -> Vec<Path> {
         let (mut path, source) = (Path::new(tuple, backend), tuple.source.ip());
-        if let Some(paths) = self.receive_from_machine(&path) {
+        if let Some(paths) = self
+            .receive_from_machine(&path)
+            .or_else(|| self.receive_from_vlan(&path))
+        {
             return paths;
         }
         if self.is_outside(source) {

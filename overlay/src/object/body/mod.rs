@@ -282,6 +282,7 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             return Err(SpecError::NoSubnet.into());
         }
         Ok(Self {
+            provider: None,
             subnets: wire.subnets.try_into()?,
             vni: wire.vni,
             mtu: wire.mtu,
@@ -341,6 +342,7 @@ impl TryFrom<EndpointV1> for EndpointSpec {
 
     fn try_from(wire: EndpointV1) -> Result<Self, BodyError> {
         Ok(Self {
+            trunk: None,
             network: wire.network,
             mac: wire.mac.map(Mac::try_from).transpose()?,
             addresses: wire.addresses.try_into()?,

@@ -26,9 +26,18 @@ impl Spec {
         let since = self.kind().info().since;
         let newer = fields(self).map(|(field, _)| field).filter(|field| field.since > since);
         let newer = newer.map(|field| (field.since, Some(field.name)));
-        let nested = self.nested_version_7_field().map(|name| (7, Some(name)));
+        let nested = [(7, self.nested_version_7_field()), (8, self.nested_version_8_field())];
+        let nested = nested.into_iter().filter(|(_, name)| name.is_some());
         let newest = newer.chain(nested).max_by_key(|(version, _)| *version);
         newest.unwrap_or((since, None))
+    }
+
+    fn nested_version_8_field(&self) -> Option<&'static str> {
+        match self {
+            Self::Network(spec) if !spec.evpn.as_ref()?.dhcp_servers.is_empty() => Some("evpn.dhcpServers"),
+            Self::Endpoint(spec) if spec.binding.as_ref()?.fixed_node().is_none() => Some("binding without node"),
+            _ => None,
+        }
     }
 
     fn nested_version_7_field(&self) -> Option<&'static str> {

@@ -3,6 +3,7 @@ use bytes::Bytes;
 
 fn endpoint() -> Spec {
     Spec::Endpoint(EndpointSpec {
+        trunk: None,
         description: Default::default(),
         network: "lan".parse().unwrap(),
         mac: Some("02:00:00:00:00:01".parse().unwrap()),
@@ -85,6 +86,7 @@ fn network() -> Spec {
     let subnets = vec!["10.0.0.0/24".parse().unwrap(), "fd00::/64".parse().unwrap()];
     let vni = Vni::try_from(77).ok();
     Spec::Network(NetworkSpec {
+        provider: None,
         description: Default::default(),
         subnets: subnets.try_into().unwrap(),
         vni,
@@ -175,6 +177,7 @@ fn the_largest_objects_fit_into_a_record() {
         .collect();
     let allowed: Vec<Source> = (0..64).map(|n| format!("fd00:{n:x}::/64").parse().unwrap()).collect();
     let endpoint = EndpointSpec {
+        trunk: None,
         description: Default::default(),
         network: label(0).parse().unwrap(),
         mac: Some("02:00:00:00:00:01".parse().unwrap()),

@@ -6,6 +6,7 @@ use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::dscp::{Dscp, DscpSchema};
 pub use super::quota::Quota;
 use crate::function::Signer;
 use crate::object::SpecError;
@@ -88,6 +89,10 @@ pub struct DomainSpec {
     /// Whether traffic between hosts is encrypted; none if unset. Only an admin may change it.
     #[serde(skip_serializing_if = "Encryption::is_none")]
     pub encryption: Encryption,
+    /// The DSCP of the tunnels' outer headers; 0 if unset. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<DscpSchema>)]
+    pub dscp: Option<Dscp>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -110,6 +115,7 @@ impl Definition for DomainSpec {
         Field::new(5, "quota").since(7),
         Field::new(6, "encryption").since(7),
         Field::new(7, "owner").since(7),
+        Field::new(8, "dscp").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

@@ -12,6 +12,7 @@ pub use super::allowed_addresses::{AllowedAddresses, Source};
 use super::domain::Description;
 pub use super::labels::{LabelKey, LabelValue, Labels};
 use super::metadata::InstanceMetadata;
+use super::vlan::Trunk;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
@@ -71,6 +72,9 @@ pub struct EndpointSpec {
     /// What the network's metadata service tells the workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Box<InstanceMetadata>>,
+    /// Makes it a subport, which is attached wherever its parent is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trunk: Option<Box<Trunk>>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -85,7 +89,8 @@ pub(super) fn enabled() -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct NodeBinding {
-    /// The name of the node.
+    /// The name of the node. If unset, it is whichever of `allowedHosts` has the interface.
+    #[serde(default = "any_node", skip_serializing_if = "is_any_node")]
     #[schema(value_type = String)]
     pub node: Label,
     /// The interface on that node, such as a VM's tap. It is required unless `host` is set.
@@ -99,6 +104,25 @@ pub struct NodeBinding {
     /// Makes the endpoint that node's host port, as `endpoint attach --host` does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host: bool,
+}
+
+impl NodeBinding {
+    /// The node, unless the binding applies to all.
+    #[must_use]
+    pub fn fixed_node(&self) -> Option<&Label> {
+        Some(&self.node).filter(|node| !is_any_node(node))
+    }
+}
+
+/// Stands for an unset `node`, whose type is public. No node can have this name.
+const ANY_NODE: &str = "any_node";
+
+fn any_node() -> Label {
+    Label::of_user(ANY_NODE).expect("user names may have an underscore")
+}
+
+fn is_any_node(node: &Label) -> bool {
+    node.as_str() == ANY_NODE
 }
 
 /// The CNI attachment that an endpoint was created for.
@@ -148,6 +172,7 @@ impl Definition for EndpointSpec {
         Field::new(12, "binding").since(7),
         Field::new(13, "owner").since(7),
         Field::new(14, "metadata").since(7),
+        Field::new(15, "trunk").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),
@@ -157,7 +182,8 @@ impl Definition for EndpointSpec {
     ];
 
     fn references(&self) -> Vec<(Kind, &Label)> {
-        vec![(Kind::Network, &self.network)]
+        let parent = self.trunk.as_ref().map(|trunk| (Kind::Endpoint, &trunk.parent));
+        [(Kind::Network, &self.network)].into_iter().chain(parent).collect()
     }
 }
 

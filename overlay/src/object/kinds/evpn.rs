@@ -11,7 +11,7 @@ use crate::types::prefix::Prefix;
 
 /// Stretches a network to the machines behind other VTEPs, through the hosts' routing daemons.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Evpn {
     /// The IPv4 addresses or prefixes of the trusted VTEPs.
     #[schema(value_type = Vec<String>)]
@@ -19,6 +19,10 @@ pub struct Evpn {
     /// The addresses that external machines may use, unless an endpoint has them.
     #[schema(value_type = Vec<String>)]
     pub accept: Bounded<Prefix, 64>,
+    /// The external machines that may send DHCP replies and router advertisements, by their source addresses.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub dhcp_servers: Bounded<IpAddr, 16>,
     /// The labels of all external machines, which selectors match.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     #[schema(value_type = std::collections::BTreeMap<String, String>)]

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::domain::Description;
+use super::vlan::VlanId;
 use crate::object::Kind;
 use crate::object::bounded::{Bounded, Ranged};
 use crate::object::definition::{Cell, Column, Definition, Field};
+use crate::types::hash::Hash;
 use crate::types::prefix::Prefix;
 
 /// Connects a router to an external network.
@@ -29,6 +31,10 @@ pub struct GatewaySpec {
     /// The external interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
+    /// The VLAN on that interface; untagged if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub vlan: Option<VlanId>,
     /// Upstream routers, in order of preference.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
@@ -110,6 +116,7 @@ impl Definition for GatewaySpec {
         Field::new(13, "owner").since(7),
         Field::new(14, "poolAddresses").since(7),
         Field::new(15, "bgp").since(7),
+        Field::new(16, "vlan").since(8),
     ];
 
     const COLUMNS: &[Column] = &[
@@ -127,6 +134,23 @@ impl Definition for GatewaySpec {
 }
 
 impl GatewaySpec {
+    /// The interface that the gateway uses: `interface`, or with `vlan` the device that Fabric makes on it.
+    #[must_use]
+    pub fn device(&self) -> Option<String> {
+        let interface = self.interface.as_ref()?;
+        let Some(vlan) = self.vlan else {
+            return Some(interface.clone());
+        };
+        Some(match interface.len() {
+            ..=7 => format!("fab{}.{interface}", vlan.get()),
+            _ => format!(
+                "fab{}.{:07x}",
+                vlan.get(),
+                Hash::of("interface", &[interface]).to_u64() >> 36
+            ),
+        })
+    }
+
     /// Ports per block.
     #[must_use]
     pub fn block_size(&self) -> u16 {

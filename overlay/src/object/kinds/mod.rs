@@ -3,6 +3,7 @@
 pub(crate) mod allowed_addresses;
 pub mod chain;
 pub mod domain;
+pub mod dscp;
 pub mod endpoint;
 pub mod evpn;
 pub(crate) mod floating_ip;
@@ -16,3 +17,4 @@ pub mod policy;
 mod quota;
 pub mod router;
 pub mod services;
+pub mod vlan;

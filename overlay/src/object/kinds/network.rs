@@ -13,6 +13,7 @@ use super::endpoint::enabled;
 use super::evpn::Evpn;
 use super::metadata::MetadataService;
 use super::services::{Dhcp, Dns};
+use super::vlan::{Provider, ProviderVlan};
 use crate::object::SpecError;
 use crate::object::bounded::Bounded;
 use crate::object::definition::{Cell, Column, Definition, Field};
@@ -44,7 +45,7 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub vni: Option<Vni>,
-    /// The MTU; if unset, the smallest underlay MTU of all hosts minus 70, or minus 150 with encryption.
+    /// The MTU; if unset, the smallest underlay MTU of all hosts minus 70, or minus 150 with encryption; 1500 with `provider`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub mtu: Option<Mtu>,
@@ -87,6 +88,9 @@ pub struct NetworkSpec {
     /// Machines behind other VTEPs that belong to the network. Only an admin may change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evpn: Option<Box<Evpn>>,
+    /// The site's VLAN that carries the network in place of tunnels. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provider: Option<Box<Provider>>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -110,6 +114,7 @@ impl Definition for NetworkSpec {
         Field::new(13, "unroutedSubnets").since(7),
         Field::new(14, "metadata").since(7),
         Field::new(15, "evpn").since(7),
+        Field::new(16, "provider").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
@@ -136,7 +141,18 @@ impl NetworkSpec {
     /// The subnets that have a router address.
     pub(crate) fn routed_subnets(&self) -> impl Iterator<Item = Subnet> {
         let all = self.subnets.iter().copied();
-        all.filter(|it| !self.unrouted_subnets.contains(it))
+        all.filter(|subnet| self.is_routed(*subnet))
+    }
+
+    /// Whether Fabric has a router address in one of the subnets.
+    pub(crate) fn is_routed(&self, subnet: Subnet) -> bool {
+        self.provider.is_none() && !self.unrouted_subnets.contains(&subnet)
+    }
+
+    /// The VLAN of a provider network.
+    #[must_use]
+    pub fn vlan(&self) -> Option<ProviderVlan> {
+        self.provider.as_deref().map(Provider::key)
     }
 
     /// The subnets in which every endpoint gets an address.
@@ -152,9 +168,12 @@ impl NetworkSpec {
 
     /// Checks that a workload can have an address of one of the subnets.
     pub fn check_assignable(&self, subnet: Subnet, address: IpAddr) -> Result<(), Unusable> {
-        match self.unrouted_subnets.contains(&subnet) {
-            true => subnet.check_host_address(address),
-            false => subnet.check_assignable_beside(&self.router_addresses, address),
+        match &self.provider {
+            Some(provider) if provider.gateways.contains(&address) => {
+                subnet.check_assignable_beside(&[address], address)
+            }
+            _ if self.is_routed(subnet) => subnet.check_assignable_beside(&self.router_addresses, address),
+            _ => subnet.check_host_address(address),
         }
     }
 

@@ -276,6 +276,7 @@ fn host(number: u8) -> (Harness, MapWriter) {
         }
     }
     let config = Config {
+        providers: Default::default(),
         bpffs: "/".into(),
         node: node(number),
         ipv4: own.ipv4,

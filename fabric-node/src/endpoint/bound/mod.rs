@@ -1,4 +1,7 @@
-//! Attaches each endpoint whose `binding` names this host while its interface exists, and detaches it otherwise.
+//! Attaches endpoints with a `binding` while their interface exists here, and subports while their parent does.
+
+mod declared;
+mod link_events;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,23 +10,23 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use membership::id::{Label, Scope};
-use membership::record::{Body, Key};
+use membership::record::Body;
 use membership::replica::Replica;
 use membership::service::FactWrite;
-use overlay::fact::{Attachment, Binding, Content as _};
+use overlay::fact::{Binding, Content as _};
 use overlay::object::endpoint::NodeBinding;
 use overlay::object::{Kind, Spec};
-use overlay::view::workload::{Bound, Standby};
+use overlay::view::workload::Bound;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::declared::{Declared, needed_action};
+use self::link_events::LinkEvents;
 use super::attach::{self, Cause};
-use super::binding::{check_interface, describe};
-use super::link_events::LinkEvents;
+use super::binding::check_interface;
 use super::local::LocalEndpoints;
-use super::placement::bound_to;
 use super::{detach, standby};
 use crate::api::types::Release;
 use crate::api::types::error::ApiError;
@@ -51,7 +54,9 @@ enum Action {
 #[derive(Debug, Default)]
 struct Tracked {
     /// `None` if it no longer names this host.
-    binding: Option<NodeBinding>,
+    binding: Option<Declared>,
+    /// This host has nothing of it.
+    is_absent: bool,
     is_running: bool,
     /// The last action, if it failed, and when to repeat it.
     failed: Option<(Action, Instant)>,
@@ -70,13 +75,9 @@ struct Binder {
 pub(super) fn refuse_if_bound(local: &LocalEndpoints, domain: &Label, name: &Label) -> Result<(), ApiError> {
     let scope = Scope::Domain(domain.clone());
     let body = local.membership.read(|replica| stored_body(replica, &scope, name));
-    match body.as_ref().and_then(binding_of) {
+    match body.as_ref().and_then(Declared::read) {
         None => Ok(()),
-        Some(bound) => Err(ApiError::refused(format!(
-            "{domain}/{name} is bound to {} on {}; change its spec.binding instead",
-            describe(&target(&bound)),
-            bound.node
-        ))),
+        Some(declared) => Err(ApiError::refused(format!("{domain}/{name} {}", declared.refusal()))),
     }
 }
 
@@ -115,7 +116,7 @@ async fn follow(local: Arc<LocalEndpoints>) -> std::io::Result<()> {
             },
             changed = links.changed() => {
                 changed?;
-                binder.dirty.extend(binder.tracked.keys().cloned());
+                binder.check_interfaces();
             }
             () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => binder.expire_failures(),
             Some(ended) = running.next() => {
@@ -131,7 +132,7 @@ async fn follow(local: Arc<LocalEndpoints>) -> std::io::Result<()> {
 impl Binder {
     /// Reads the bindings of the endpoints whose object or facts have changed.
     fn read_changes(&mut self) {
-        let (here, mut changed) = (self.local.membership.id(), Vec::new());
+        let (here, mut changed, mut touched) = (self.local.membership.id(), Vec::new(), BTreeSet::new());
         self.local.membership.read(|replica| {
             for (scope, keys) in self.cursor.advance(replica) {
                 let Scope::Domain(domain) = scope else { continue };
@@ -141,18 +142,31 @@ impl Binder {
                     objects.chain(facts).cloned().collect()
                 });
                 for name in keys.iter().filter_map(endpoint_of) {
-                    // Decoding every endpoint of the cluster would be slow. A binding holds the node's name verbatim.
-                    let body = stored_body(replica, scope, &name).filter(|it| contains(it, &self.node_name));
+                    // Decoding every endpoint of the cluster would be slow. Bodies hold nested keys and values verbatim.
+                    let body = stored_body(replica, scope, &name).filter(|body| {
+                        [&self.node_name, "interface", "parent"]
+                            .iter()
+                            .any(|text| contains(body, text))
+                    });
                     let (is_bound, id) = (
                         Bound::read(replica, scope, here, &name).is_some(),
                         (domain.clone(), name),
                     );
+                    touched.insert(id.clone());
                     if body.is_some() || is_bound || self.tracked.contains_key(&id) {
                         changed.push((id, body));
                     }
                 }
             }
         });
+        if !touched.is_empty() {
+            for (id, tracked) in &self.tracked {
+                if matches!(&tracked.binding, Some(Declared::Subport(trunk)) if touched.contains(&(id.0.clone(), trunk.parent.clone())))
+                {
+                    self.dirty.insert(id.clone());
+                }
+            }
+        }
         for (id, body) in changed {
             // Keep the port of an endpoint that only a later release can read.
             if body
@@ -161,13 +175,30 @@ impl Binder {
             {
                 continue;
             }
-            let names_this_host = |it: &NodeBinding| {
-                let mut nodes = std::iter::once(&it.node).chain(&it.standby_node);
-                nodes.any(|node| node.as_str() == self.node_name)
-            };
-            let binding = body.as_ref().and_then(binding_of).filter(names_this_host);
+            let binding = body
+                .as_ref()
+                .and_then(Declared::read)
+                .filter(|declared| declared.concerns(&self.node_name));
             self.tracked.entry(id.clone()).or_default().binding = binding;
             self.dirty.insert(id);
+        }
+    }
+
+    /// Marks the endpoints that a change of the host's interfaces may concern. Every host tracks all bindings without a node.
+    fn check_interfaces(&mut self) {
+        let mut names = None;
+        for (id, tracked) in &self.tracked {
+            let is_concerned = match &tracked.binding {
+                Some(Declared::Anywhere { interface, .. }) if tracked.is_absent => names
+                    .get_or_insert_with(interface_names)
+                    .as_ref()
+                    .is_none_or(|names| names.contains(interface)),
+                Some(Declared::Subport(_)) => false,
+                _ => true,
+            };
+            if is_concerned {
+                self.dirty.insert(id.clone());
+            }
         }
     }
 
@@ -177,7 +208,12 @@ impl Binder {
             let Some(tracked) = self.tracked.get_mut(&id).filter(|it| !it.is_running) else {
                 continue;
             };
-            match needed_action(&self.local, &self.node_name, &id, tracked.binding.as_ref()) {
+            let wanted = tracked
+                .binding
+                .as_ref()
+                .and_then(|declared| declared.wanted(&self.local, &self.node_name, &id));
+            tracked.is_absent = wanted.is_none();
+            match needed_action(&self.local, &id, wanted) {
                 None if tracked.binding.is_none() => drop(self.tracked.remove(&id)),
                 None => tracked.failed = None,
                 Some(action) if tracked.failed.as_ref().is_some_and(|(failed, _)| *failed == action) => {}
@@ -201,43 +237,6 @@ impl Binder {
             }
         }
     }
-}
-
-/// Compares an endpoint's binding with this host's facts about it.
-fn needed_action(
-    local: &LocalEndpoints,
-    node_name: &str,
-    (domain, name): &EndpointId,
-    binding: Option<&NodeBinding>,
-) -> Option<Action> {
-    let (scope, here) = (Scope::Domain(domain.clone()), local.membership.id());
-    let own = local
-        .membership
-        .read(|replica| Bound::read(replica, &scope, here, name));
-    let index = |it: &NodeBinding| match it.host {
-        true => Some(0),
-        false => nix::net::if_::if_nametoindex(it.interface.as_str()).ok(),
-    };
-    let Some((binding, ifindex)) = binding.and_then(|it| Some((it, index(it)?))) else {
-        return own.map(|_| Action::Release);
-    };
-    let (wanted, standby) = (target(binding), binding.node.as_str() != node_name);
-    let has = |node, key: Key| {
-        let read = |replica: &Replica| replica.fact(&scope, node, &key).and_then(bound_to);
-        local.membership.read(read).as_ref() == Some(&wanted)
-    };
-    // After the cutover, the source's interface exists until the hypervisor has cleaned up.
-    let has_migrated = binding.standby_node.as_ref().is_some_and(|destination| {
-        let mut nodes = local.views.node_names().into_iter();
-        !standby && nodes.any(|(id, it)| it == *destination && has(id, Attachment::key(name)))
-    });
-    let is_in_place = has(here, Attachment::key(name)) || standby && has(here, Standby::key(name));
-    let is_done = has_migrated || is_in_place && own.is_some_and(|it| it.is_ready);
-    (!is_done).then_some(Action::Attach {
-        binding: wanted,
-        ifindex,
-        standby,
-    })
 }
 
 pub(crate) fn target(binding: &NodeBinding) -> Binding {
@@ -318,15 +317,18 @@ async fn publish(
     Ok(())
 }
 
-fn stored_body(replica: &Replica, scope: &Scope, name: &Label) -> Option<Body> {
-    replica.intent(scope, &Kind::Endpoint.key(name))?.visible().body.clone()
+fn interface_names() -> Option<BTreeSet<String>> {
+    let interfaces = nix::net::if_::if_nameindex().ok()?;
+    Some(
+        interfaces
+            .iter()
+            .map(|interface| interface.name().to_string_lossy().into_owned())
+            .collect(),
+    )
 }
 
-fn binding_of(body: &Body) -> Option<NodeBinding> {
-    match Spec::decode(Kind::Endpoint, body).ok()? {
-        Spec::Endpoint(spec) => spec.binding.map(|it| *it),
-        _ => None,
-    }
+fn stored_body(replica: &Replica, scope: &Scope, name: &Label) -> Option<Body> {
+    replica.intent(scope, &Kind::Endpoint.key(name))?.visible().body.clone()
 }
 
 fn contains(body: &Body, text: &str) -> bool {

@@ -1,0 +1,50 @@
+//! Loads Fabric's nftables tables, and restores them.
+
+use std::io;
+use std::process::Stdio;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use crate::error::Error;
+
+/// What a table was like after it was loaded.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot(Option<Vec<u8>>);
+
+impl Snapshot {
+    /// Runs the script unless the table is unchanged since the last time.
+    pub(crate) async fn restore(&mut self, table: &str, script: &str) -> Result<(), Error> {
+        let list = format!("list table inet {table}");
+        if self.0.is_none() || run(&list).await.ok() != self.0 {
+            run(script).await?;
+            self.0 = run(&list).await.ok();
+        }
+        Ok(())
+    }
+}
+
+/// Runs a script as one transaction, and returns its output without counters.
+pub(crate) async fn run(script: &str) -> Result<Vec<u8>, Error> {
+    let run = async {
+        let mut command = Command::new("nft");
+        command.args(["--stateless", "--file", "-"]).kill_on_drop(true);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        if let Some(mut input) = child.stdin.take() {
+            input.write_all(script.as_bytes()).await?;
+        }
+        let output = child.wait_with_output().await?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        match output.status.success() {
+            true => Ok(output.stdout),
+            false => Err(io::Error::other(
+                errors.lines().next().unwrap_or("it failed").to_owned(),
+            )),
+        }
+    };
+    run.await.map_err(Error::Nftables)
+}
