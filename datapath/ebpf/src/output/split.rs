@@ -3,7 +3,7 @@
 use core::mem::offset_of;
 
 use aya_ebpf::bindings::BPF_F_INGRESS;
-use aya_ebpf::helpers::{bpf_clone_redirect, bpf_skb_adjust_room};
+use aya_ebpf::helpers::{bpf_clone_redirect, bpf_l4_csum_replace, bpf_skb_adjust_room};
 use datapath_common::Reason;
 use datapath_common::checksum::{folded, replaced};
 
@@ -15,6 +15,7 @@ use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, IP_LATER, QUOTE, Walk};
 use crate::parse::ip::MORE_FRAGMENTS4;
 
 const HEADER: u16 = size_of::<Ipv4>() as u16;
+const UPPER: u32 = ETHERNET as u32 + HEADER as u32;
 /// `BPF_ADJ_ROOM_NET`: behind the IP header.
 const ROOM_NET: u32 = 0;
 /// Every IPv4 link carries 68 bytes, and `bpf_skb_adjust_room` removes at most 4,095.
@@ -47,15 +48,30 @@ pub fn is_allowed(packet: &Packet, walk: &Walk) -> bool {
             .is_ok_and(|header| header.fragment & DONT_FRAGMENT == 0)
 }
 
-/// Completes a TCP or UDP checksum that a sender on the same hypervisor left to the hardware. After fragmentation nobody could.
+/// Whether it belongs to a workload's own tunnel, and so cannot be fragmented here: the kernel refuses to resize it, or its inner
+/// checksum is left to the hardware. Such tunnels adapt to ICMP errors even without DF.
 #[inline(never)]
-pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
-    const UPPER: u32 = ETHERNET as u32 + HEADER as u32;
+pub fn is_offloaded_tunnel(packet: &mut Packet, walk: &Walk) -> Result<bool, Reason> {
+    const PROBE: usize = ETHERNET + offset_of!(Ipv4, checksum);
+    if packet.resize(packet.len() as usize).is_err() {
+        return Ok(true);
+    }
+    // The helper leaves the field alone exactly if the packet has an incomplete checksum.
+    let before = packet.at::<Checksum>(PROBE)?.0;
+    // SAFETY: the context is the program's own.
+    checked(unsafe { bpf_l4_csum_replace(packet.skb(), PROBE as u32, 0, 1, size_of::<Checksum>() as u64) })?;
+    let after = core::mem::replace(&mut packet.at_mut::<Checksum>(PROBE)?.0, before);
+    Ok(after == before && incomplete_checksum(packet, walk)?.is_none())
+}
+
+/// The offset of the TCP or UDP checksum, if the sender has left it to the hardware.
+#[inline(always)]
+fn incomplete_checksum(packet: &mut Packet, walk: &Walk) -> Result<Option<usize>, Reason> {
     let field = match walk.key.protocol as u8 {
-        _ if walk.ip.is(IP_FRAGMENT) => return Ok(()),
+        _ if walk.ip.is(IP_FRAGMENT) => return Ok(None),
         protocol::TCP => UPPER as usize + offset_of!(Tcp, checksum),
         protocol::UDP => UPPER as usize + offset_of!(Udp, checksum),
-        _ => return Ok(()),
+        _ => return Ok(None),
     };
     packet.linear(UPPER as usize + MOVED as usize)?;
     let (header, length) = (packet.at::<Ipv4>(ETHERNET)?, walk.ip.end - UPPER);
@@ -63,9 +79,15 @@ pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Rea
         + u64::from(header.destination)
         + u64::from((length + u32::from(header.protocol)).to_be());
     // An incomplete checksum is the pseudo-header's sum. If a complete one happens to equal that, it stays the same.
-    if packet.at::<Checksum>(field)?.0 != !folded(pseudo_header) {
+    Ok((packet.at::<Checksum>(field)?.0 == !folded(pseudo_header)).then_some(field))
+}
+
+/// Completes a TCP or UDP checksum that a sender on the same hypervisor left to the hardware. After fragmentation nobody could.
+#[inline(never)]
+pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
+    let Some(field) = incomplete_checksum(packet, walk)? else {
         return Ok(());
-    }
+    };
     let total = sum_from(packet, UPPER, walk)?;
     // The kernel cancels the offload when bytes are removed past its starting point, so remove some and put them back.
     packet.load(UPPER, MOVED, &mut walk.quote)?;

@@ -66,10 +66,12 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             && split::is_allowed(packet, walk)
         {
             if walk.pending.load.longest > walk.flow.mtu as usize {
-                return tail_call::next(packet, SLOT_FRAGMENT);
-            }
-            // The first part of a split packet still has the whole payload.
-            if walk.ip.is(IP_FRAGMENT) {
+                if !split::is_offloaded_tunnel(packet, walk)? {
+                    return tail_call::next(packet, SLOT_FRAGMENT);
+                }
+            } else if walk.ip.is(IP_FRAGMENT) {
+                // The first part of a split packet still has the whole payload.
+
                 packet.resize(walk.ip.end as usize)?;
             }
         }
