@@ -18,6 +18,7 @@ mod function;
 mod host;
 mod lower;
 mod monitor;
+pub mod neighbour_frames;
 mod port;
 mod sys;
 mod table;
@@ -26,8 +27,9 @@ mod underlay;
 pub use config::Config;
 pub use datapath_common::nat::TIME_WAIT_LENGTH;
 pub use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE, KIND_METADATA,
-    KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE, PuntKey, PuntRule,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_CONFLICT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE,
+    KIND_METADATA, KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY, KIND_UNKNOWN_SOURCE, KIND_UNRESOLVED, PUNT_COPY, PUNT_TAKE,
+    PuntKey, PuntRule,
 };
 pub use datapath_common::{CONNECTIONS_MAX, Reason, ZONE_SHIFT};
 pub use error::Error;

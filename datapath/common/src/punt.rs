@@ -89,6 +89,10 @@ pub const KIND_REJECT: u32 = KIND_DHCP + 8;
 pub const KIND_METADATA: u32 = KIND_DHCP + 9;
 /// `PuntHeader::kind`: a copy of a DHCP reply to the endpoint, from a server on its provider network.
 pub const KIND_LEASE: u32 = KIND_DHCP + 10;
+/// `PuntHeader::kind`: a frame in which a machine on the provider network uses one of the endpoint's MAC or IP addresses.
+pub const KIND_CONFLICT: u32 = KIND_DHCP + 11;
+/// `PuntHeader::kind`: the endpoint's frame on a provider network, dropped for its IP address.
+pub const KIND_UNKNOWN_SOURCE: u32 = KIND_DHCP + 12;
 /// See [`KIND_REJECT`].
 pub const REJECT_BYTES: usize = 256;
 /// The lowest source port of health checks.

@@ -264,7 +264,7 @@ impl<D: Access> Update<'_, D> {
         datapath
             .vlans
             .announcer
-            .add(plan.arrivals(), datapath.state.installed.tables(), &datapath.links);
+            .add_changes(wanted, plan, datapath.state.installed.tables(), &datapath.links);
         let announced = datapath.announce_by_evpn(wanted, &local).await;
         self.defer(announced);
         self.operations += self.defer(vlans);

@@ -19,7 +19,7 @@ use crate::config::resolve::Addresses;
 use crate::metrics::WorkMetrics;
 use crate::retained::Retained;
 
-pub(crate) mod announce;
+mod announce;
 pub(crate) mod applied;
 mod caches;
 mod catalogues;

@@ -161,7 +161,14 @@ impl LocalFacts<'_> {
         let body = fact.body.as_ref()?;
         match FactKind::of(&fact.key) {
             Some(FactKind::Standby) => return self.is_deleted(endpoint.as_str()).then_some(None),
-            Some(FactKind::Learned) => return self.detach(&Attachment::key(endpoint)).is_none().then_some(None),
+            Some(FactKind::Learned) => {
+                // A guest that is saved and restored does not ask for its lease again.
+                let seen = view.and_then(|view| view.endpoints.get(endpoint));
+                let keeps_lease = seen.is_none_or(|seen| seen.attachment.is_none())
+                    && !self.is_deleted(endpoint.as_str())
+                    && Learned::decode(body).is_ok_and(|learned| learned.lease().is_some());
+                return (!keeps_lease && self.detach(&Attachment::key(endpoint)).is_none()).then_some(None);
+            }
             _ => {}
         }
         if let Ok(left) = Detachment::decode(body) {

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use datapath::{KIND_LEASE, KIND_NEW_MAC, Punted, ServiceSender};
+use datapath::neighbour_frames::{arp_request, nd};
+use datapath::{KIND_CONFLICT, KIND_LEASE, KIND_NEW_MAC, KIND_UNKNOWN_SOURCE, Punted, ServiceSender};
 use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use membership::id::Scope;
 use membership::service::FactWrite;
@@ -19,7 +20,6 @@ use super::dhcp4;
 use super::ra::{SOURCE_LINK_ADDRESS, option};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
-use crate::reconcile::announce::{arp_request, nd};
 use crate::reconcile::directory::{Learnable, Workload};
 use crate::rpc;
 
@@ -36,6 +36,7 @@ const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 
 struct Observation {
+    kind: u32,
     address: Learnable,
     /// The frame, if the datapath dropped it for its source MAC.
     dropped: Option<Vec<u8>>,
@@ -58,7 +59,11 @@ impl Learners {
     }
 
     pub(super) fn observe(&mut self, workload: Arc<Workload>, punted: &Punted) {
-        let read = if punted.kind == KIND_LEASE { leased } else { announced };
+        let read = match punted.kind {
+            KIND_LEASE => leased,
+            KIND_CONFLICT | KIND_UNKNOWN_SOURCE => source,
+            _ => announced,
+        };
         let Some(address) = read(&workload, &punted.frame) else {
             return;
         };
@@ -75,7 +80,11 @@ impl Learners {
             task
         });
         // With a full backlog, the address is learned from a later frame.
-        let _ = task.try_send(Observation { address, dropped });
+        let _ = task.try_send(Observation {
+            kind: punted.kind,
+            address,
+            dropped,
+        });
     }
 
     /// Sends an ARP request or neighbour solicitation for a routed frame's destination to the network's local ports.
@@ -111,8 +120,12 @@ async fn learn(
 ) {
     let directory = &local.context.reconcile.directory;
     let (mut batch, mut refused) = (Vec::new(), HashMap::new());
+    let mut conflicts = Conflicts::default();
     while observations.recv_many(&mut batch, BACKLOG).await > 0 {
-        let (batch, now) = (std::mem::take(&mut batch), Instant::now());
+        let now = Instant::now();
+        let (disputes, batch): (Vec<_>, Vec<_>) = batch
+            .drain(..)
+            .partition(|seen| matches!(seen.kind, KIND_CONFLICT | KIND_UNKNOWN_SOURCE));
         let Some(workload) = directory.read().workloads.get(&endpoint).cloned() else {
             continue;
         };
@@ -123,9 +136,20 @@ async fn learn(
             .map(|it| it.address)
             .filter(|it| missing(it) && !refused.contains_key(it))
             .collect();
-        if !new.is_empty()
-            && let Err(error) = publish(&local, &workload, &new).await
-        {
+        let edit = |learned: &mut Learned| {
+            for dispute in &disputes {
+                conflicts.settle(learned, dispute);
+            }
+            for &(mac, address) in &new {
+                learned.insert(Announcement {
+                    mac,
+                    address,
+                    stamp: local.membership.stamp(),
+                });
+            }
+        };
+        let may_change = !new.is_empty() || !disputes.is_empty();
+        if may_change && let Err(error) = publish(&local, &workload, edit).await {
             tracing::warn!(domain = %workload.domain, endpoint = %workload.name, error = error.message, "cannot publish learned addresses");
         }
         refused.extend(
@@ -143,14 +167,42 @@ async fn learn(
         {
             sender.replay(workload.id, frame);
         }
-        if !new.is_empty() {
+        if may_change {
             sleep_until(now + WRITE_INTERVAL).await;
         }
     }
 }
 
-/// Adds addresses to the endpoint's fact, and waits until the domain's hosts have applied it.
-async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learnable]) -> Result<(), ApiError> {
+/// Gives up learned addresses that a machine on the provider network uses.
+#[derive(Default)]
+struct Conflicts {
+    /// It is valid again if the workload turns out to use it too, so that a duplicate address does no lasting harm.
+    yielded_lease: Option<Announcement>,
+}
+
+impl Conflicts {
+    fn settle(&mut self, learned: &mut Learned, seen: &Observation) {
+        let (mac, address) = seen.address;
+        if seen.kind == KIND_CONFLICT {
+            let lost = learned.lease().copied().filter(|lease| lease.address == address);
+            learned.0.retain(|entry| {
+                if entry.mac == LEASE {
+                    lost.is_none()
+                } else {
+                    entry.mac != mac
+                }
+            });
+            self.yielded_lease = lost.or(self.yielded_lease);
+        } else if learned.lease().is_none()
+            && let Some(lease) = self.yielded_lease.take_if(|lease| lease.address == address)
+        {
+            learned.insert(lease);
+        }
+    }
+}
+
+/// Edits the endpoint's fact, and waits until the domain's hosts have applied it.
+async fn publish(local: &LocalEndpoints, workload: &Workload, edit: impl FnOnce(&mut Learned)) -> Result<(), ApiError> {
     local.require_workload_facts()?;
     let (scope, key, here) = (
         Scope::Domain(workload.domain.clone()),
@@ -160,13 +212,11 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, addresses: &[Learn
     let learned = local
         .membership
         .read(|replica| Learned::decode(replica.fact(&scope, here, &key)?.body.as_ref()?).ok());
-    let mut learned = learned.unwrap_or_default();
-    for &(mac, address) in addresses {
-        learned.insert(Announcement {
-            mac,
-            address,
-            stamp: local.membership.stamp(),
-        });
+    let before = learned.unwrap_or_default();
+    let mut learned = before.clone();
+    edit(&mut learned);
+    if learned == before {
+        return Ok(());
     }
     let marks = [local
         .membership
@@ -209,6 +259,14 @@ fn leased(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
         return None;
     };
     Some((LEASE, Some(dhcp4::acknowledged(workload, udp.payload())?.into())))
+}
+
+fn source(_: &Workload, frame: &[u8]) -> Option<Learnable> {
+    let address = match LaxSlicedPacket::from_ethernet(frame).ok()?.net {
+        Some(LaxNetSlice::Ipv4(ip)) => Some(ip.header().source().into()),
+        _ => sender_address(frame),
+    };
+    Some((*frame.get(6..)?.first_chunk()?, address))
 }
 
 fn sender_address(frame: &[u8]) -> Option<IpAddr> {

@@ -22,8 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE, KIND_METADATA, KIND_NEW_MAC,
-    KIND_REJECT, KIND_STANDBY, KIND_UNRESOLVED, PortId, Punted, Reason, ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_CONFLICT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE, KIND_METADATA,
+    KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY, KIND_UNKNOWN_SOURCE, KIND_UNRESOLVED, PortId, Punted, Reason,
+    ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -153,7 +154,9 @@ impl Server {
                 let trunk = standby::whole_trunk(&self.directory, &workload);
                 trunk.into_iter().for_each(|port| self.activate(port));
             }
-            KIND_NEW_MAC | KIND_ANNOUNCEMENT | KIND_LEASE => self.learners.observe(workload, punted),
+            KIND_NEW_MAC | KIND_ANNOUNCEMENT | KIND_LEASE | KIND_CONFLICT | KIND_UNKNOWN_SOURCE => {
+                self.learners.observe(workload, punted)
+            }
             KIND_UNRESOLVED => self.learners.solicit(&workload, &punted.frame),
             _ => {}
         }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::PortId;
+use datapath::neighbour_frames::{ALL_NODES, ALL_NODES_MAC, nd};
 use ipnet::IpNet;
 use tokio::time::Instant;
 
 use super::dhcp4::LEASE_SECONDS;
 use super::dhcp6;
 use super::frame::{dns_name, octets};
-use crate::reconcile::announce::{ALL_NODES, ALL_NODES_MAC, nd};
 use crate::reconcile::directory::Workload;
 
 const INTERVAL: Duration = Duration::from_secs(200);

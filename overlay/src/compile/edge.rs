@@ -54,7 +54,9 @@ pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<Router
         let Some(Router { routes, .. }) = routers.get_mut(&gateway.spec.router) else {
             continue;
         };
-        for subnet in view.networks.values().flat_map(|network| network.spec.subnets.iter()) {
+        // Provider networks are reached through the outside.
+        let tunnelled = view.networks.values().filter(|network| network.spec.provider.is_none());
+        for subnet in tunnelled.flat_map(|network| network.spec.subnets.iter()) {
             if !std::iter::successors(Some(subnet.net()), IpNet::supernet).any(|it| routes.contains_key(&it)) {
                 routes.insert(subnet.net(), Route::Blackhole);
             }

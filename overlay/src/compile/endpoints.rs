@@ -78,6 +78,7 @@ impl CompiledEndpoint<'_> {
                 moved: attachment.is_some_and(|it| !it.moves.is_empty()),
                 allowed_macs: self.endpoint_view.spec.allowed_macs.to_vec(),
                 any_mac: !self.endpoint_view.spec.port_security,
+                leased: self.endpoint_view.leased,
                 metadata: self.endpoint_view.spec.metadata.clone(),
                 ..PortOptions::default()
             },
@@ -153,7 +154,11 @@ pub(super) fn compile<'a>(
     admitted.sort_by_cached_key(|(name, _)| *name);
     let mut admitted = admitted.into_iter().map(|(name, it)| (name.clone(), it)).collect();
     sources::allow(view, &by_age, &taken, &mut admitted, report);
-    sharing::resolve(|network, mac| taken.macs.contains_key(&(network, mac)), &mut admitted);
+    sharing::resolve(
+        view,
+        |network, mac| taken.macs.contains_key(&(network, mac)),
+        &mut admitted,
+    );
     admitted
 }
 

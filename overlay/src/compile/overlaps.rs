@@ -1,7 +1,8 @@
 //! Separates networks whose subnets overlap.
 //!
 //! Such networks can have connections with equal tuples, so they need different conntrack zones. The older network
-//! stays in zone 0. The newer one takes its VNI as the zone, for all networks of its router.
+//! stays in zone 0. The newer one takes its VNI as the zone, for all networks of its router. So does a provider network,
+//! because its connections can enter the domain again through the site's router or a gateway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +49,7 @@ pub(super) fn separate(view: &View, segments: &mut Segments, report: &mut Report
             .router
             .as_ref()
             .map_or(of_networks.get(name), |it| of_routers.get(it));
+        let zone = segment.services.provider.as_ref().map(|_| &segment.vni).or(zone);
         segment.conntrack_zone = zone.map_or(0, |vni| vni.get());
     }
 }

@@ -11,7 +11,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::endpoints::CompiledEndpoint;
 use crate::forwarding::host_bits;
 use crate::types::name::{EndpointName, Mac, NetworkName};
-use crate::view::EndpointView;
+use crate::view::{EndpointView, View};
 
 /// The shared and learned addresses that an endpoint holds.
 #[derive(Debug, Default)]
@@ -33,6 +33,7 @@ struct Member<'a, 'b> {
 
 /// Narrows each endpoint's `prefixes` from the permitted ones to those that it currently holds, and fills `held`.
 pub(super) fn resolve<'a>(
+    view: &View,
     is_primary: impl Fn(&'a NetworkName, Mac) -> bool,
     admitted: &mut BTreeMap<EndpointName, CompiledEndpoint<'a>>,
 ) {
@@ -54,14 +55,23 @@ pub(super) fn resolve<'a>(
     }
     for (network, mut members) in networks {
         members.sort_by_key(|member| member.seen.stamp);
-        let macs = assign_macs(&mut members, |mac| is_primary(network, mac));
+        let is_provider = view
+            .networks
+            .get(network)
+            .is_some_and(|network| network.spec.provider.is_some());
+        let macs = assign_macs(&mut members, is_provider, |mac| is_primary(network, mac));
         let prefixes = assign_prefixes(&mut members);
         assign_addresses(&mut members, &macs, &prefixes);
     }
 }
 
-/// Returns the index of the member that holds each MAC address.
-fn assign_macs(members: &mut [Member<'_, '_>], is_primary: impl Fn(Mac) -> bool) -> BTreeMap<Mac, usize> {
+/// Returns the index of the member that holds each MAC address. On a provider network, an unannounced one may be a
+/// machine's.
+fn assign_macs(
+    members: &mut [Member<'_, '_>],
+    is_provider: bool,
+    is_primary: impl Fn(Mac) -> bool,
+) -> BTreeMap<Mac, usize> {
     let listed: BTreeSet<Mac> = members
         .iter()
         .flat_map(|member| member.seen.spec.allowed_macs.iter().copied())
@@ -81,7 +91,7 @@ fn assign_macs(members: &mut [Member<'_, '_>], is_primary: impl Fn(Mac) -> bool)
             announced.filter_map(|it| Some((Some(it.stamp), Mac::try_from(it.mac).ok().filter(may_use)?, index))),
         );
     }
-    bids.retain(|(_, mac, _)| !is_primary(*mac));
+    bids.retain(|(stamp, mac, _)| !is_primary(*mac) && (stamp.is_some() || !is_provider));
     bids.sort_by_key(|(stamp, ..)| *stamp);
     let mut holders = BTreeMap::new();
     holders.extend(bids.into_iter().map(|(_, mac, index)| (mac, index)));

@@ -93,6 +93,8 @@ pub struct PortOptions {
     pub allowed_macs: Vec<Mac>,
     /// Whether the endpoint may use any unassigned MAC address.
     pub any_mac: bool,
+    /// The one of its addresses that the site's DHCP server has leased to it.
+    pub leased: Option<IpAddr>,
     pub chains: PortChains,
     pub metadata: Option<Box<InstanceMetadata>>,
     /// Set on the host port.

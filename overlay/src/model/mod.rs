@@ -206,7 +206,7 @@
 //! * V1: A *machine* is any MAC address outside the FDB. It has the provider's labels, or none if its IP address has an exact owner.
 //! * V2: A workload's frame for a machine or a remote endpoint goes to the VLAN. So does one copy of a flooded frame.
 //! * V3: ARP and ND pass anti-spoofing, and are forwarded unless they ask for the router. RARP passes L1.
-//! * V4: DHCP replies, router advertisements, and MLD, router solicitations and DHCP requests to a group MAC follow section L.
+//! * V4: DHCP replies, router advertisements, and IGMP, MLD, router solicitations and DHCP requests to a group MAC follow section L.
 //!   Those DHCP requests may have any source address.
 //! * V5: From the VLAN, a frame that is not for a local endpoint or a group MAC passes to the host.
 //! * V6: Its source MAC is local → `source_mac`; with a group MAC it is ignored. It has a second tag → `ether_type`.

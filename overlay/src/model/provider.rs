@@ -47,7 +47,8 @@ pub(super) fn is_dhcp_request(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
 
 pub(super) fn is_link_control(ip: &Ip<'_>, destination: [u8; 6]) -> bool {
     let is_mld_or_solicitation = ip.icmpv6().is_some_and(|message| matches!(message[0], 130..=133 | 143));
-    is_whole(ip) && (is_from_server(ip) || is_mld_or_solicitation && is_multicast_mac(destination))
+    let is_igmp = ip.source.is_ipv4() && ip.protocol == 2;
+    is_whole(ip) && (is_from_server(ip) || (is_igmp || is_mld_or_solicitation) && is_multicast_mac(destination))
 }
 
 fn is_whole(ip: &Ip<'_>) -> bool {

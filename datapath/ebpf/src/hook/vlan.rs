@@ -39,7 +39,9 @@ pub fn receive(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         _ if !group(frame.destination) => member(members, frame.destination),
         receiver @ HOST..=VETH => receiver,
         _ => {
-            replicate(packet, members, member(members, frame.source));
+            // An endpoint's MAC address may have moved to a machine.
+            let sender = member(members, frame.source);
+            replicate(packet, members, if sender == ENDPOINTS { WIRE } else { sender });
             HOST
         }
     };

@@ -140,7 +140,7 @@ fn owner_of(port: &Port, address: u32) -> Option<MacWords> {
 
 /// An address as one word in memory order.
 #[inline(always)]
-fn word(halves: [u16; 2]) -> u32 {
+pub fn word(halves: [u16; 2]) -> u32 {
     let ([a, b], [c, d]) = (halves[0].to_ne_bytes(), halves[1].to_ne_bytes());
     u32::from_ne_bytes([a, b, c, d])
 }

@@ -157,7 +157,7 @@ fn shared(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
 
 /// Punts the frame within the endpoint's limit for its kind.
 #[inline(never)]
-fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
+pub fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
     let limit = match kind {
         KIND_DHCP => LIMIT_PUNT,
         KIND_DNS | KIND_METADATA => LIMIT_DNS,

@@ -2,7 +2,7 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::punt::KIND_DNS;
+use datapath_common::punt::{KIND_DNS, KIND_UNKNOWN_SOURCE};
 use datapath_common::{
     LIMIT_SLOW, PORT_APPLIANCE, PORT_MOVED, PORT_STANDBY, Port, Reason, SLOT_FORWARD, Segment, slot,
 };
@@ -37,6 +37,11 @@ pub fn egress(ctx: TcContext) -> i32 {
         return TC_ACT_SHOT;
     };
     let result = try_egress(&mut packet, walk);
+    if let Err(Reason::SourceAddress | Reason::NeighbourSpoof) = result
+        && entry::source().is_some_and(|(_, segment)| is_provider(segment))
+    {
+        service::send(&packet, walk, walk.owner.endpoint, KIND_UNKNOWN_SOURCE);
+    }
     finish(&ctx, walk, result, length)
 }
 

@@ -3,7 +3,8 @@
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::{Address, HERE, ROUTER, Reason, SEGMENT_DHCP, SLOT_FORWARD, Segment, slot};
+use datapath_common::punt::KIND_CONFLICT;
+use datapath_common::{Address, HERE, ROUTER, Reason, SEGMENT_DHCP, SLOT_FORWARD, STATION_SECONDARY, Segment, slot};
 
 use super::finish::finish;
 use super::ingress;
@@ -48,7 +49,13 @@ fn try_provider(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason>
     let frame = *packet.at::<Ethernet>(0)?;
     (walk.flow.frame, walk.flow.leaves) = (frame.addresses(), frame.addresses());
     walk.flood.ether_type = frame.ether_type.into();
-    let is_endpoint = identify(walk, &frame)?;
+    let is_endpoint = match identify(packet, walk, &frame)? {
+        Sender::Machine => false,
+        Sender::RemoteEndpoint => true,
+        // Some switches and bonds return a host's own broadcasts.
+        Sender::LocalEndpoint if is_group(frame.destination) => return Ok(Verdict::Taken),
+        Sender::LocalEndpoint => return Err(Reason::SourceMac),
+    };
     if packet.tagged() || group::tagged(&frame) {
         return Err(Reason::EtherType);
     }
@@ -77,9 +84,15 @@ fn try_provider(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason>
     ingress::plain(walk, segment, &frame)
 }
 
-/// Records the sender as one of the VLAN's machines, and returns whether it has the MAC address of a remote endpoint.
+enum Sender {
+    Machine,
+    RemoteEndpoint,
+    LocalEndpoint,
+}
+
+/// Records the sender as one of the VLAN's machines, and returns whose MAC address it has.
 #[inline(always)]
-fn identify(walk: &mut Walk, frame: &Ethernet) -> Result<bool, Reason> {
+fn identify(packet: &Packet, walk: &mut Walk, frame: &Ethernet) -> Result<Sender, Reason> {
     let vni = walk.flow.vni;
     // The VNI may have passed to another network.
     let machines = machines(vni)
@@ -89,8 +102,15 @@ fn identify(walk: &mut Walk, frame: &Ethernet) -> Result<bool, Reason> {
     (walk.source_vni, walk.source_mac) = (vni, frame.source);
     walk.depends(On::Source, slot::station(vni, mac_bytes(frame.source)));
     match station(vni, frame.source) {
-        Some(sender) if matches!(sender.peer, HERE | ROUTER) => Err(Reason::SourceMac),
-        sender => Ok(sender.is_some()),
+        Some(sender) if sender.peer == ROUTER => Err(Reason::SourceMac),
+        Some(sender) if sender.peer == HERE => {
+            if sender.flags & STATION_SECONDARY != 0 {
+                service::send(packet, walk, sender.endpoint, KIND_CONFLICT);
+            }
+            Ok(Sender::LocalEndpoint)
+        }
+        Some(_) => Ok(Sender::RemoteEndpoint),
+        None => Ok(Sender::Machine),
     }
 }
 
@@ -99,6 +119,13 @@ fn identify(walk: &mut Walk, frame: &Ethernet) -> Result<bool, Reason> {
 fn other(packet: &mut Packet, walk: &mut Walk, segment: &Segment, mut frame: Ethernet) -> Result<Verdict, Reason> {
     if frame.ether_type == ether::ARP {
         packet.linear(ETHERNET + size_of::<Arp>())?;
+        let sender = address::mapped(arp::word(packet.at::<Arp>(ETHERNET)?.sender_address));
+        if let Some(owner) =
+            neighbour(walk.flow.vni, &sender).and_then(|owner| station(walk.flow.vni, mac_words(&owner.mac)))
+            && owner.peer == HERE
+        {
+            service::send(packet, walk, owner.endpoint, KIND_CONFLICT);
+        }
         if let Some(target) = arp::requested(packet.at(ETHERNET)?).filter(|_| is_group(frame.destination)) {
             let (vni, target) = (walk.flow.vni, address::mapped(target));
             match neighbour(vni, &target).map(|owner| mac_words(&owner.mac)) {

@@ -19,6 +19,8 @@ pub fn trunk(ctx: TcContext) -> i32 {
     let owner = entry::port(packet.ifindex()).map_or(Owner::NOBODY, Owner::of);
     let result = match owner.endpoint {
         0 => to_parent(&mut packet),
+        // The tag carries only a priority.
+        _ if packet.vlan().vlan == 0 => vlan::pop(&mut packet).err().map(Err),
         _ => to_subport(&mut packet, owner),
     };
     // `egress` drops the rest, with their reasons.

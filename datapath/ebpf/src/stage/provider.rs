@@ -35,13 +35,16 @@ pub fn is_dhcp_request(walk: &Walk) -> bool {
         && group(Ethernet::with(walk.flow.frame, 0).destination)
 }
 
-/// Whether it is a DHCP reply, router discovery or MLD. Workloads need these to join the link, so policy does not apply.
+/// Whether it is a DHCP reply, router discovery, IGMP or MLD. Workloads need these to join the link, so policy does not apply.
 #[inline(never)]
 pub fn is_link_control(walk: &Walk) -> bool {
     !walk.ip.is(IP_FRAGMENT)
         && match icmp::kind6(&walk.ip) {
             Some(icmp::ROUTER_ADVERTISEMENT) => true,
             Some(icmp::LISTENER_QUERY..=icmp::ROUTER_SOLICITATION | icmp::LISTENER_REPORT2) => {
+                group(Ethernet::with(walk.flow.frame, 0).destination)
+            }
+            _ if walk.ip.v4() && walk.key.protocol == protocol::IGMP.into() => {
                 group(Ethernet::with(walk.flow.frame, 0).destination)
             }
             _ => server::is_dhcp_reply(walk),

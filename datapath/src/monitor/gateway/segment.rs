@@ -10,10 +10,11 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use overlay::name::Mac;
 
 use super::election::Heartbeat;
+use crate::neighbour_frames::{ALL_NODES, arp_request};
 use crate::sys::packet_socket::PacketSocket;
 
 const BROADCAST: [u8; 6] = [0xff; 6];
-const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+
 /// Multicast memberships per socket. Under Linux 6.1, `net.core.optmem_max` allows about 365.
 const GROUPS_PER_SOCKET: usize = 128;
 const SOLICITATION: u8 = 135;
@@ -143,20 +144,8 @@ impl Segment {
     }
 
     fn arp(&self, to: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) {
-        const REQUEST: [u8; 10] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1];
-        let mac = self.mac.octets();
-        self.arp.send(
-            &[
-                &to[..],
-                &mac,
-                &REQUEST,
-                &mac,
-                &sender.octets(),
-                &[0; 6],
-                &target.octets(),
-            ]
-            .concat(),
-        );
+        let broadcast = arp_request(self.mac.octets(), sender, target);
+        self.arp.send(&[&to, &broadcast[to.len()..]].concat());
     }
 
     fn nd(&self, to: ([u8; 6], Ipv6Addr), kind: u8, target: Ipv6Addr) {

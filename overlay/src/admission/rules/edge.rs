@@ -220,7 +220,13 @@ impl<'a> Rules<'a> {
             return Err(Fault::NoNextHop(prefix));
         }
         let node = self.nodes.range(prefix.network()..=prefix.broadcast()).next();
-        let subnet = || self.lookup.subnets(prefix).next().filter(|_| !routed);
+        let is_tunnelled = |network: &Label| self.contents.networks[network].0.provider.is_none();
+        let subnet = || {
+            self.lookup
+                .subnets(prefix)
+                .find(|(network, _)| is_tunnelled(network))
+                .filter(|_| !routed)
+        };
         let other = node
             .map(|it| format!("the node address {it}"))
             .or_else(|| subnet().map(|(network, it)| format!("{it} of Network {network}")))
