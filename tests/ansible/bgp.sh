@@ -52,12 +52,15 @@ frr_changes() {
     set_peers 1 '[{interface: up0, password: second-s3cret, options: [local-as 65001]}]'
     play_fails 'previous one was restored' site "${limit[@]}" -vvv
     no_password_leaked
-    set_peers 1 '[{interface: up0, bfd: true, password: s3cret, evpn: true}]'
+    set_peers 1 '[{interface: up0, bfd: true, password: s3cret, evpn: true}, {address: 192.0.2.4, gateway: false, evpn: true}]'
     play site "${limit[@]}" --check --diff
     printed '\+ advertise-all-vni'
     [[ $(on 1 "cat $FRR_CONF /run/frr/bgpd.pid") == "$before" ]] || fail "the configuration has changed"
+    # Fedora's place for the script.
+    expect 1 'mkdir -p /usr/libexec/frr && mv /usr/lib/frr/frr-reload.py /usr/libexec/frr'
     play site "${limit[@]}" -vvv --diff
     no_password_leaked
+    expect 1 "vtysh -c 'show running-config' | grep '192.0.2.4 graceful-restart'"
     expect 1 'grep -x 0 /proc/sys/net/ipv4/ip_forward && grep -x 0 /proc/sys/net/ipv6/conf/all/forwarding'
     expect 1 "vtysh -c 'show running-config' | grep 'up0 password s3cret' && grep -x ${before##*$'\n'} /run/frr/bgpd.pid"
 }
@@ -106,6 +109,9 @@ frr_traffic() {
     eventually 4 "ip route show 203.0.113.10 | grep -c nexthop | grep -x 2 && vtysh -c 'show bfd peers brief' | grep -w up"
     [[ $(received 1 ipv4 | xargs) == '203.0.113.10/32 203.0.113.16/28' ]] || fail "host 1 sends $(received 1 ipv4)"
     [[ $(received 2 ipv4 | xargs) == '10.255.0.2/32 203.0.113.10/32 203.0.113.16/28' ]] || fail "host 2 sends $(received 2 ipv4)"
+    # As a switch, FRR 8.4 does not keep EVPN routes during a graceful restart, so this checks only what the hosts offer.
+    expect 4 "vtysh -c 'show bgp neighbors 192.0.2.3' | grep -F 'L2VPN EVPN(preserved)'"
+    expect 4 "! vtysh -c 'show bgp neighbors host1-up0' | grep -F 'preserved)'"
     expect 1 '! ip route | grep bgp'
     expect 2 'ip route show table 78 | grep ^default && ! ip route | grep ^default && ping -c 1 -I 10.255.0.2 198.51.100.1'
     expect 3 'fabricctl node drain host1'

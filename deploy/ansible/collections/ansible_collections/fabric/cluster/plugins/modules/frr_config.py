@@ -43,7 +43,8 @@ restart_needed:
 
 CONFIG = Path("/etc/frr/frr.conf")
 DAEMONS = Path("/etc/frr/daemons")
-RELOAD = Path("/usr/lib/frr/frr-reload.py")
+# Fedora and its relatives use libexec.
+RELOAD = shutil.which("frr-reload.py", path="/usr/lib/frr:/usr/libexec/frr")
 MARKER = "! Managed by Ansible (fabric.cluster). Changes are overwritten.\n"
 # The lines of a configuration that nobody has edited.
 STOCK_LINE = re.compile(r"\s*([!#].*|log syslog.*|frr (version|defaults) .*|hostname .*|service integrated-.*)?")
@@ -96,10 +97,17 @@ def reload(module: AnsibleModule, previous: str) -> None:
     # `systemctl reload frr` would write the changed lines, with their passwords, to /var/log/frr/frr-reload.log.
     # It would also remove zebra's `no ip forwarding`, and so turn the host into a router.
     command = (str(RELOAD), "--reload", "--daemon", "bgpd", "--stdout", "--log-level", "warning", str(CONFIG))
-    is_loaded, output = run(module, *command)
+
+    def load() -> tuple[bool, str]:
+        # The script sends new lines twice, and FRR 8.4 refuses a repeated `neighbor … graceful-restart`.
+        # A second run fails only if a line is really missing.
+        is_loaded, output = run(module, *command)
+        return is_loaded or run(module, *command)[0], output
+
+    is_loaded, output = load()
     if not is_loaded:
         write(module, CONFIG, previous)
-        outcome = "The previous one was restored" if run(module, *command)[0] else "Restart it to load the previous one"
+        outcome = "The previous one was restored" if load()[0] else "Restart it to load the previous one"
         module.fail_json(msg=f"FRR refused the configuration. {outcome}. {output}")
 
 
@@ -124,14 +132,14 @@ def main() -> None:
         DAEMONS: re.sub(r"(?m)^(bgpd|bfdd)=.*", r"\1=yes", before[DAEMONS]),
     }
     changed = [path for path in after if after[path] != before[path]]
-    installed = RELOAD.exists() and DAEMONS.exists()
+    installed = RELOAD is not None and DAEMONS.exists()
     is_running, daemons = run(module, "vtysh", "-c", "show daemons") if installed else (False, "")
     restart_needed = is_running and not {"bgpd", "bfdd"} <= set(daemons.split())
     if installed and CONFIG in changed:
         validate(module, after[CONFIG])
     if not module.check_mode:
         if not installed:
-            module.fail_json(msg=f"Install FRR with {RELOAD}, which is in the package frr-pythontools.")
+            module.fail_json(msg="Install FRR with frr-reload.py, which Debian has in the package frr-pythontools.")
         for path in changed:
             write(module, path, after[path])
         if CONFIG in changed and is_running and not restart_needed:
