@@ -28,6 +28,8 @@ stage() {
     install -D "$bin/fabric-netavark" "$tree/libexec/netavark/fabric"
     install -D "$repo/deploy/libvirt/hook.sh" "$tree/lib/fabric/libvirt-hook"
     install -D -m 644 -t "$tree/lib/systemd/system" "$repo"/deploy/systemd/*.service
+    install -D -m 644 -t "$tree/lib/sysctl.d" "$repo/deploy/systemd/00-fabric.conf"
+    install "$repo/deploy/systemd/raise-limits.sh" "$tree/lib/fabric/raise-limits"
     install -D -m 644 -t "$share/fabric" "$repo/deploy/kubernetes/rbac.yaml"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.{md,png} "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"

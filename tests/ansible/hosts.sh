@@ -27,6 +27,8 @@ boot_host() {
         mkdir "$disk/$directory" "$disk/$directory.work"
         mount -t overlay overlay -o "lowerdir=/$directory,upperdir=$disk/$directory,workdir=$disk/$directory.work" "/$directory"
     done
+    # Installing raises these machine-wide limits wherever it can see them.
+    [[ ! -e /proc/sys/net/ipv4/neigh/default ]]
     mount -t tmpfs tmpfs /run
     mount -t sysfs sysfs /sys
     mount -t bpf bpf /sys/fs/bpf

@@ -10,7 +10,7 @@ trap 'rm -rf "$work"' EXIT
 export PATH=$venv/bin:$PATH ANSIBLE_HOME=$work
 
 cd "$repo"
-shellcheck deploy/debian/{prerm,postrm}
+shellcheck deploy/debian/{postinst,prerm,postrm}
 cd deploy/ansible
 MYPYPATH=collections mypy --strict --ignore-missing-imports --cache-dir "$work/mypy" -p ansible_collections.fabric.cluster.plugins
 ansible-doc fabric.cluster.{manifest,endpoint,node_facts,neutron_config,frr_config} </dev/null >/dev/null

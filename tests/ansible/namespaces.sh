@@ -20,12 +20,15 @@ daemon_pids() {
 install_twice() {
     bare_hosts 1 2 3
     set_peers 1 '[{interface: up0, bfd: true, password: first-s3cret}]'
+    echo 'fabric_providers: {physnet1: eth0}' >"$work/host_vars/Host3.example.com.yml"
     play site -vvv --diff
     frr_installed
+    expect 3 'grep -A 1 -Fx "[providers]" /etc/fabric/fabric-node.toml | grep -x "physnet1 = .eth0."'
     printed 'Join with the token'
     ! grep -F fabric1. "$work/output" || fail "the output contains a token"
     expect 1 'fabricctl token create | grep -F fabric1.'
     expect 1 'test -x /etc/libvirt/hooks/qemu.d/fabric && test -x /usr/lib/cni/fabric-cni && test -x /usr/libexec/netavark/fabric'
+    expect 1 'test -x /usr/lib/fabric/raise-limits && test -s /usr/lib/sysctl.d/00-fabric.conf'
     reports 3 status '.node.name == "host3" and .peers.live == 2 and (.cluster.anchors | length) == 3'
     play site
     unchanged
@@ -46,8 +49,8 @@ bad_configuration() {
     [[ $(grep -c failed=1 "$work/output") == 1 ]] || fail "the roll-out continued after the first host"
     [[ $(daemon_pids 1 2 3) == "$before" ]] || fail "a daemon was restarted"
     expect 1 'fabricctl status && ! grep levle /etc/fabric/fabric-node.toml'
-    # Older releases refuse [store], even if it is empty.
-    expect 1 '! grep -F "[store]" /etc/fabric/fabric-node.toml'
+    # Older releases refuse these sections, even if they are empty.
+    expect 1 '! grep -F -e "[store]" -e "[providers]" /etc/fabric/fabric-node.toml'
     play_fails 'change store.ca_file' site -e '{fabric_config: {store: {etcd: ["https://127.0.0.1:2379"], ca_file: /missing}}}'
     play_fails 'same node name' site -e fabric_node_name=twin
 }

@@ -3,6 +3,7 @@
 fabric_package: ""
 fabric_advertise: []
 fabric_config: {}
+fabric_providers: {}
 fabric_encryption_port: ""
 fabric_encryption_userspace: ""
 fabric_bgp_peers: []

@@ -34,6 +34,7 @@
     {% else %}
     tar -xzf {{ fabric_cached_package }} -C /usr --strip-components=1
     [ ! -e /usr/lib/fabric/libvirt-hook ] || install -D /usr/lib/fabric/libvirt-hook /etc/libvirt/hooks/qemu.d/fabric
+    [ ! -e /usr/lib/fabric/raise-limits ] || /usr/lib/fabric/raise-limits
     systemctl daemon-reload
     {% endif %}
     sha256sum {{ fabric_cached_package }} /usr/bin/fabric-node /usr/bin/fabricctl >{{ fabric_checksums }}
