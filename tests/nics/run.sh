@@ -3,14 +3,19 @@
 # A veth neither computes checksums nor segments, so the lab cannot show such faults. Needs root and FABRIC_BIN.
 #
 #   host 2 eth0 ─ tap2 ─ br0 ─ tap1 ─ eth0 host 1 eth1 ─ tap3 ─ br1 ─ uplink ─ namespace "outside"
+#
+# FABRIC_NICS selects among the parts: virtio-net-pci, e1000e and bond.
 set -euo pipefail
 # shellcheck source=tests/ansible/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../ansible/harness.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
+# shellcheck source=tests/nics/bond.sh
+source "$repo/tests/nics/bond.sh"
+# shellcheck source=tests/nics/neighbours.sh
+source "$repo/tests/nics/neighbours.sh"
 
-readonly -a CARDS=(virtio-net-pci e1000e)
-readonly -a MODULES=(virtio_console e1000e veth sch_ingress cls_bpf udp_tunnel ip6_udp_tunnel vxlan)
+readonly -a MODULES=(virtio_console e1000e veth sch_ingress cls_bpf udp_tunnel ip6_udp_tunnel vxlan tls bonding llc stp garp mrp 8021q)
 readonly -a OFFLOADS=(rx-checksumming tx-checksumming tx-tcp-segmentation tx-tcp6-segmentation generic-segmentation-offload
     generic-receive-offload)
 # BusyBox's shell prefers its own `ip` to one in PATH.
@@ -30,7 +35,8 @@ prepare() {
     gcc -O2 -Wall -Werror -o "$root/sbin/traffic" "$repo/tests/nics/traffic.c"
     ldd "$root"/sbin/* | grep -oP '\s\K/\S+' | sort -u | xargs cp --parents -t "$root"
     install "$repo/tests/nics/init.sh" "$root/init"
-    cp "$repo/tests/nics/domain.yaml" "$root"
+    cp "$repo"/tests/nics/*.yaml "$repo/deploy/systemd/raise-limits.sh" "$root"
+    install -D -t "$root/usr/lib/sysctl.d" "$repo/deploy/systemd/00-fabric.conf"
     (cd "$root" && find . | cpio --quiet -o -H newc) >"$work/initrd"
 }
 
@@ -50,20 +56,31 @@ make_wire() {
     ip netns exec outside "$work/root/sbin/traffic" serve
 }
 
-# boot N TAP-NUMBER…
+# boot N TAP-NUMBER:CARD…
 boot() {
-    local n=$1 tap
+    local n=$1 nic tap
     local -a nics=()
-    for tap in "${@:2}"; do
+    for nic in "${@:2}"; do
+        tap=${nic%:*}
         nics+=(-netdev "tap,id=net$tap,ifname=tap$tap,script=no,downscript=no"
-            -device "$card,netdev=net$tap,mac=02:00:00:00:00:0$tap,romfile=")
+            -device "${nic#*:},netdev=net$tap,mac=02:00:00:00:00:0$tap,romfile=")
     done
-    mkfifo "$vm/$n".{in,out}
+    mkfifo "$vm"/{,monitor}"$n".{in,out}
     qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand -m 1024 -nodefaults -display none -no-reboot "${nics[@]}" \
         -kernel "$work/vmlinuz" -initrd "$work/initrd" -append "$VM_KERNEL_OPTIONS hostname=host$n" \
         -serial "file:$vm/console$n" -chardev "pipe,id=shell,path=$vm/$n" -device virtio-serial-pci \
-        -device virtserialport,chardev=shell 2>"$vm/qemu$n" &
+        -device virtserialport,chardev=shell -monitor "pipe:$vm/monitor$n" 2>"$vm/qemu$n" &
     guests+=("$!")
+}
+
+booted() {
+    within 900 grep -qs ^ready "$vm/console$1" || die "guest $1 did not boot"
+    expect "$1" "$IP link set lo up"
+}
+
+stop_guests() {
+    kill "${guests[@]}"
+    wait "${guests[@]}"
 }
 
 # on N SHELL-COMMAND: see init.sh.
@@ -77,26 +94,31 @@ on() {
 
 # start_daemon N init|"join TOKEN"
 start_daemon() {
-    expect "$1" "fabric-node $2; fabric-node run >/log 2>&1 &"
+    expect "$1" "fabric-node $2; fabric-node run >/log 2>&1 & echo \$! >/daemon.pid"
     deadline=600 eventually "$1" 'fabricctl status || ! pidof fabric-node'
     # A verifier log is long.
     expect "$1" 'fabricctl status || { head -n 10 /log; tail -n 20 /log; false; }'
 }
 
 start_hosts() {
-    local n token
-    boot 1 1 3
-    boot 2 2
+    local n
+    boot 1 {1,3}":$part"
+    boot 2 "2:$part"
     for n in 1 2; do
-        within 300 grep -qs ^ready "$vm/console$n" || die "host $n did not boot"
-        expect "$n" "$IP link set lo up; $IP link set eth0 up; $IP address add 192.0.2.$n/24 dev eth0;
-            $IP route add default via 192.0.2.254"
+        booted "$n"
+        expect "$n" "$IP link set eth0 up; $IP address add 192.0.2.$n/24 dev eth0; $IP route add default via 192.0.2.254"
     done
     expect 1 "$IP link set eth1 up"
+    start_cluster /domain.yaml
+}
+
+# start_cluster MANIFEST
+start_cluster() {
+    local token
     start_daemon 1 init
     token=$(on 1 'fabricctl token create -o json' | jq -er .token)
     start_daemon 2 "join $token"
-    expect 1 'fabricctl apply --wait -f /domain.yaml'
+    expect 1 "fabricctl apply --wait -f $1"
 }
 
 start_workloads() {
@@ -141,10 +163,10 @@ decode_capture() {
 # check DESCRIPTION COMMAND…
 check() {
     if "${@:2}" >"$work/answer" 2>&1; then
-        say "ok      $card: $1"
+        say "ok      $part: $1"
         ((++passed))
     else
-        say "FAILED  $card: $1"
+        say "FAILED  $part: $1"
         cat "$work/answer" >&2
         ((++failed))
     fi
@@ -226,10 +248,6 @@ check_checksums() {
 
 test_card() {
     local before=$failed n
-    local -a guests=()
-    vm=$work/$card
-    mkdir "$vm"
-    say "booting two hosts with $card"
     start_hosts
     start_workloads
     start_capture
@@ -243,8 +261,7 @@ test_card() {
     ((failed == before)) || for n in 1 2; do
         on "$n" "tail /log; fabricctl drops; $WORKLOAD grep -E '^(Tcp|Udp):' /proc/net/snmp" >&2
     done
-    kill "${guests[@]}"
-    wait "${guests[@]}"
+    stop_guests
     decode_capture
     check_checksums
 }
@@ -253,7 +270,12 @@ isolate
 touch "$work/output"
 trap '(($? == 0)) || tail -n 20 "$work"/*/{qemu,console}? >&2' EXIT
 make_wire
-for card in "${CARDS[@]}"; do test_card; done
+for part in ${FABRIC_NICS:-virtio-net-pci e1000e bond}; do
+    vm=$work/$part guests=()
+    mkdir "$vm"
+    say "booting two hosts with $part"
+    if [[ $part == bond ]]; then test_bond; else test_card; fi
+done
 result=ok
 ((failed == 0)) || result=FAILED
 echo "test result: $result. $passed passed; $failed failed; 0 ignored"
