@@ -25,6 +25,7 @@ usage: setup.sh [--for GROUP]…
   vm       for deploy/lab.sh vm: QEMU, BusyBox
   bgp      for deploy/lab.sh bgp and tests/bgp: FRR and BIRD without their system services
   libvirt  for tests/libvirt: the group vm, libvirtd without its system service
+  incus    for tests/incus: the group vm, mmdebstrap, ssh
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
@@ -60,7 +61,8 @@ readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core uwsg
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
-readonly -a LONG=(ansible-core lintian qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
+readonly -a DEBIAN_GUESTS=(qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
+readonly -a LONG=(ansible-core lintian "${DEBIAN_GUESTS[@]}")
 
 # mask_units PACKAGE UNIT…: tests start their own daemons, so a package installed for them must not start any on the host.
 mask_units() {
@@ -231,10 +233,10 @@ main() {
                 need_value "$@"
                 case $2 in
                     lab | vm | bgp | runtimes | kubernetes | package | ansible | bench) groups[$2]=1 ;;
-                    libvirt | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
+                    libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, libvirt, nics, runtimes, openstack, kubernetes, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, kubernetes, package, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -277,6 +279,7 @@ main() {
     fi
     [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
     [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")
+    [[ -z ${groups[incus]:-} ]] || packages+=("${DEBIAN_GUESTS[@]}")
     [[ -z ${groups[nics]:-} ]] || packages+=("${NICS[@]}")
     [[ -z ${groups[openstack]:-} ]] || packages+=("${OPENSTACK[@]}")
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")

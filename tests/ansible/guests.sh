@@ -2,11 +2,8 @@
 # Tests the Debian package and its unit on two Debian 12 guests in QEMU (no KVM), over SSH. Needs root and FABRIC_BIN.
 # The guest image is cached in target/guests; delete that directory to rebuild it.
 set -euo pipefail
-# shellcheck source=tests/ansible/harness.sh
-source "$(dirname "${BASH_SOURCE[0]}")/harness.sh"
-
-cache=${CARGO_TARGET_DIR:-$repo/target}/guests
-deadline=900
+# shellcheck source=tests/ansible/debian.sh
+source "$(dirname "${BASH_SOURCE[0]}")/debian.sh"
 
 prepare() {
     "$repo/deploy/setup.sh" --for long
@@ -14,58 +11,19 @@ prepare() {
     SOURCE_DATE_EPOCH=$(date -d yesterday +%s) "$repo/deploy/package.sh" --fast --out "$work/old"
     SOURCE_DATE_EPOCH=$(date +%s) "$repo/deploy/package.sh" --fast --out "$work/new"
     lintian --allow-root --fail-on error "$work"/new/fabric-node_*.deb
+    # shellcheck disable=SC2119 # the plain image
     [[ -e $cache/disk ]] || build_image
 }
 
-build_image() {
-    local root=$work/root
-    say "building the guest image"
-    quietly "$work/output" unshare --mount mmdebstrap --variant=minbase \
-        --include=linux-image-cloud-amd64,systemd-sysv,udev,dbus,openssh-server,python3,iproute2,iputils-ping,procps,nftables \
-        bookworm "$root"
-    rm -rf "$cache"
-    mkdir -p "$cache"
-    ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
-    install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
-    rm -f "$root"/etc/{hostname,resolv.conf}
-    install /dev/stdin "$root/etc/rc.local" <<'SCRIPT'
-#!/bin/sh
-ip address add "$ADDRESS" dev eth0 && ip link set eth0 up
-SCRIPT
-    cp -L "$root"/{vmlinuz,initrd.img} "$cache"
-    mke2fs -q -t ext4 -d "$root" "$cache/disk.new" 3G
-    mv "$cache/disk.new" "$cache/disk"
-}
-
-on() {
-    timeout "$deadline" ssh -n -F "$work/ssh_config" "root@192.0.2.$1" "$2"
-}
-
-# Emulation is slow: skip the work that the test does not need, and allow more time for the rest.
-KERNEL_OPTIONS=(root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 no_timer_check mitigations=off cryptomgr.notests fsck.mode=skip
-    systemd.default_timeout_start_sec=600 systemd.mask={timers,getty}.target systemd.mask={systemd-udev-trigger,e2scrub_reap}.service)
-
-boot() {
-    local n
-    printf '%s\n' "IdentityFile $cache/key" 'IdentitiesOnly yes' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
-        'BatchMode yes' 'LogLevel ERROR' 'ConnectTimeout 60' >"$work/ssh_config"
-    inventory 2 "fabric_package=$work/old/fabric-node.deb" "ansible_ssh_common_args=-F $work/ssh_config" ansible_ssh_timeout=120
-    ip address add 192.0.2.254/24 dev br0
-    for n in 1 2; do
-        ip tuntap add "guest$n" mode tap
-        ip link set "guest$n" master br0 up
-        TMPDIR=$work qemu-system-x86_64 -machine q35 -accel tcg -cpu qemu64,+rdrand -m 2048 -display none -serial "file:$work/console$n" \
-            -drive "file=$cache/disk,format=raw,if=virtio,snapshot=on" -kernel "$cache/vmlinuz" -initrd "$cache/initrd.img" \
-            -nic "tap,ifname=guest$n,script=no,downscript=no,model=virtio-net-pci,mac=02:00:00:00:00:0$n" \
-            -append "${KERNEL_OPTIONS[*]} systemd.setenv=ADDRESS=192.0.2.$n/24" &
-    done
-    for n in 1 2; do
-        within 900 on "$n" true 2>/dev/null || die "guest $n did not boot: $(tail -n 30 "$work/console$n")"
-    done
+# The package has raised one limit, and kept the site's higher one.
+neighbour_limits() {
+    expect 2 'cat /proc/sys/net/ipv[46]/neigh/default/gc_thresh3 | xargs | grep -x "65536 100000"'
 }
 
 package_to_ping() {
+    expect 2 'echo net.ipv6.neigh.default.gc_thresh3=100000 | tee /etc/sysctl.d/10-site.conf | sysctl --load=-'
     play site
+    neighbour_limits
     expect 1 'systemctl show -P ActiveState fabric-kube | grep -x inactive'
     play workloads
     pings 1 2
@@ -137,6 +95,7 @@ encryption() {
 reboot_restores_forwarding() {
     expect 2 'systemd-run --on-active 1 --timer-property AccuracySec=1 systemctl reboot'
     eventually 2 'test ! -e /run/netns && systemctl is-active fabric-node'
+    neighbour_limits
     expect 2 'ip netns add web'
     pings 1 2
 }
@@ -171,6 +130,7 @@ remove_and_purge() {
 }
 
 isolate
+inventory 2 "fabric_package=$work/old/fabric-node.deb" "ansible_ssh_common_args=-F $work/ssh_config" ansible_ssh_timeout=120
 for scenario in boot package_to_ping sandbox kubernetes_controller encryption reboot_restores_forwarding upgrade configuration_error \
     remove_and_purge; do
     say "$scenario"
