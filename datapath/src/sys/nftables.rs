@@ -16,9 +16,16 @@ impl Snapshot {
     /// Runs the script unless the table is unchanged since the last time.
     pub(crate) async fn restore(&mut self, table: &str, script: &str) -> Result<(), Error> {
         let list = format!("list table inet {table}");
-        if self.0.is_none() || run(&list).await.ok() != self.0 {
+        if self.0.is_some() && run(&list).await.ok() == self.0 {
+            return Ok(());
+        }
+        // The table may be flushed between loading and listing, so a new listing counts only if it repeats.
+        for _ in 0..3 {
             run(script).await?;
-            self.0 = run(&list).await.ok();
+            let previous = std::mem::replace(&mut self.0, run(&list).await.ok());
+            if previous == self.0 {
+                break;
+            }
         }
         Ok(())
     }
