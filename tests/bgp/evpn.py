@@ -98,6 +98,7 @@ class Machine(Station):
         """The neighbours stand in for a hardware switch's ARP and ND snooping."""
         neighbours = [f"neighbour replace {each} lladdr {self.mac} dev br{VNI} nud permanent" for each in self.snooped]
         lab.ip(self.vtep, f"link set {self.name} up master br{VNI}", *neighbours)
+        eventually(lambda: "state forwarding" in lab.run(self.vtep, "bridge", "link", "show", "dev", self.name))
 
     def unplug(self, destination=None):
         neighbours = [f"neighbour flush to {each} dev br{VNI} nud permanent" for each in self.snooped]

@@ -6,10 +6,12 @@ from contextlib import ExitStack, closing, contextmanager
 from ipaddress import ip_address
 from itertools import pairwise
 from random import Random
+from subprocess import DEVNULL
 
 import evpn
 from evpn import DOMAIN, EVPN, MTU, VNI, VTEPS, Guest, Machine, Station, apply, db, far, metal, network, octets, web
-from traffic import Servers, exchange, exchange_datagrams, repeating
+from repair import assert_repaired, shell
+from traffic import PAYLOAD, Servers, exchange, exchange_datagrams, repeating
 
 import lab
 from lab import eventually
@@ -45,6 +47,16 @@ def announce_addresses(station, addresses):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
         sock.bind((addresses[1], 0))
         sock.sendto(octets(f"88 00 0000 20000000 {ipv6} 02 01 {mac}"), ("ff02::1", 0))
+
+
+def dhcp_server(station):
+    options = "--no-daemon --conf-file=/dev/null --port=0 --leasefile-ro --no-ping --dhcp-range=10.1.0.150,10.1.0.160"
+    return lab.background(station.name, "dnsmasq", *options.split(), "--log-facility=-", stderr=DEVNULL)
+
+
+def gets_lease(station, *options):
+    command = "busybox udhcpc -fnq -t 1 -T 1 -s /bin/true -i eth0"
+    return " obtained" in lab.run(station.name, *command.split(), *options, status=None)
 
 
 @contextmanager
@@ -90,13 +102,113 @@ class Evpn(evpn.Case):
         silent = Machine("silent", "switch1", 220 + family).start(self.addCleanup, mac_only=True)
         self.assertIsNone(evpn.learned(silent))
         eventually(lambda: web.pings(silent.addresses[family]))
-        self.assertEqual(evpn.learned(silent), (VTEPS["switch1"],))
+        eventually(lambda: evpn.learned(silent), (VTEPS["switch1"],))
 
     def test_arp_finds_a_silent_machine(self):
         self.find_silent_machine(0)
 
     def test_neighbour_discovery_finds_a_silent_machine(self):
         self.find_silent_machine(1)
+
+    def unannounced_machine(self):
+        """The switch never learns it, as if its entry had always just aged out."""
+        machine = Machine("aged", "switch1", 227).start(self.addCleanup, mac_only=True)
+        lab.ip("switch1", f"link set {machine.name} type bridge_slave learning off")
+        return machine
+
+    def test_unannounced_machine_is_reached_under_policy(self):
+        aged = self.unannounced_machine()
+        with evpn.capture(db.name) as has_arrived:
+            self.assert_connected(web, aged)
+            self.assertFalse(has_arrived())
+        for connection in self.connect(web, aged):
+            connection.transfer(Random(0).randbytes(1 << 20))
+        self.assertIsNone(evpn.learned(aged))
+
+        self.assert_has_labels(aged)
+
+    @lab.long
+    def test_unannounced_machine_has_its_labels_where_unknown_unicast_is_flooded(self):
+        kind, name, spec = network()
+        self.change((kind, name, spec | dict(unknownUnicast="flood")), network())
+        aged = self.unannounced_machine()
+        self.assert_connected(web, aged)
+        self.assert_has_labels(aged)
+
+    def assert_has_labels(self, aged):
+        self.addCleanup(lab.fabricctl, f"delete policy {DOMAIN}/web")
+        peer = dict(selector=dict(matchLabels=EVPN["labels"]))
+        apply(policy(ingress=[{"action": "deny", "from": peer}], egress=[dict(action="deny", to=peer)]))
+        for own, external in zip(web.addresses, aged.addresses, strict=True):
+            self.assert_dropped("fab1", "policy", web, aged.send, own)
+            self.assert_dropped("fab1", "policy", aged, web.send, external)
+        apply(policy(ingress=[dict(action="deny")], egress=[dict(action="allow", to=peer), dict(action="deny")]))
+        exchange(self.connect(web, aged))
+
+    @lab.long
+    def test_connections_continue_while_a_machine_is_learned_and_aged_out(self):
+        aged = self.unannounced_machine()
+        connections = self.connect(web, aged) + self.connect(aged, db)
+        with no_loss(web, aged):
+            for learning, expected in ("on", (VTEPS["switch1"],)), ("off", None):
+                port = f"link set {aged.name} type bridge_slave"
+                lab.ip("switch1", f"{port} learning {learning}", f"{port} fdb_flush")
+                eventually(lambda: evpn.learned(aged), expected)
+                exchange(connections)
+
+    def test_endpoint_is_the_dhcp_server_of_a_machine(self):
+        self.change(web.endpoint(portSecurity=False), web.endpoint())
+        blank = Machine("blank", "switch1", 228).start(self.addCleanup, mac_only=True)
+        lab.ip(blank.name, "address flush dev eth0")
+        with dhcp_server(web):
+            for options in [], ["-B"]:
+                eventually(lambda options=options: gets_lease(blank, *options))
+
+    def test_only_a_listed_machine_is_a_dhcp_server(self):
+        self.change(web.endpoint(portSecurity=False), web.endpoint())
+        self.change(network(dhcpServers=metal.addresses[:1]), network())
+        with dhcp_server(metal):
+            for options in [], ["-B"]:
+                eventually(lambda options=options: gets_lease(web, *options))
+            apply(network(dhcpServers=["10.1.0.211"]))
+            before = evpn.drops("fab1", "rogue_server")
+            self.assertFalse(gets_lease(web))
+            eventually(lambda: evpn.drops("fab1", "rogue_server") > before)
+
+    def test_only_a_listed_machine_advertises_a_router(self):
+        def advertise(source):
+            with metal.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as sock:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+                sock.bind((source, 0))
+                # A lifetime of 0, and an experimental option (RFC 4727) with the payload.
+                sock.sendto(b"\x86" + bytes(15) + b"\xfd\x03" + PAYLOAD.rjust(22), ("ff02::1", 0))
+
+        for source in "fe80::a", "fe80::b":
+            lab.ip(metal.name, f"address add {source}/64 dev eth0 nodad")
+            self.addCleanup(lab.ip, metal.name, f"address delete {source}/64 dev eth0")
+        self.change(network(dhcpServers=["fe80::a"]), network())
+        self.assert_delivered(web, advertise, "fe80::a")
+        self.assert_dropped("fab1", "rogue_server", web, advertise, "fe80::b")
+
+    @lab.long
+    def test_deleted_devices_and_entries_are_restored(self):
+        def state():
+            tables = f"bridge fdb show br fabeb{VNI}; ip neighbour show dev fabeb{VNI} nud all"
+            entries = {each for each in shell("fab1", tables) if web.mac in each}
+            return entries | shell("fab1", "ip -o link show up | grep -oE 'fabe[bvp][0-9]+:(.*master)?'")
+
+        for command in [
+            f"bridge fdb delete {web.mac} dev fabep{VNI} master",
+            *(f"ip neighbour delete {address} dev fabeb{VNI}" for address in web.addresses),
+            f"ip link set fabev{VNI} nomaster",
+            f"ip link set fabeb{VNI} down",
+            *(f"ip link delete {name}" for name in evpn.shadow_devices("fab1")),
+        ]:
+            with self.subTest(command):
+                assert_repaired("fab1", command, state)
+                eventually(lambda: evpn.switch_route(web), VTEPS["fab1"])
+                evpn.await_paths(metal, web)
 
     def test_switch_announces_only_mac_routes_and_answers_for_nobody(self):
         suppression = f"link set vx{VNI} type bridge_slave neigh_suppress"
@@ -298,6 +410,26 @@ class Evpn(evpn.Case):
         self.restart_frr("kill")
 
     @lab.long
+    def test_restart_of_frr_is_no_worse_than_on_a_linux_vtep(self):
+        reference = Machine("reference", "switch2", 229).start(self.addCleanup)
+        self.assert_connected(metal, reference)
+        linux, fabric = self.connect(metal, reference), self.connect(metal, web)
+        with ExitStack() as stack:
+            for name in reference.vtep, web.vtep:
+                stack.callback(lab.lab_sh, "bgp", "start", name)
+                lab.lab_sh("bgp", "kill", name)
+                eventually(lambda name=name: f"dst {VTEPS[name]} " in lab.run("switch1", "bridge", "fdb"), False)
+            self.assertFalse(metal.pings(reference.addresses[0]))
+            # FRR 8.4 keeps no EVPN route during a peer's graceful restart, so this stands in for one.
+            flood = "00:00:00:00:00:00", "dev", f"vx{VNI}", "dst", VTEPS[web.vtep]
+            lab.run("switch1", "bridge", "fdb", "append", *flood)
+            stack.callback(lab.run, "switch1", "bridge", "fdb", "delete", *flood)
+            exchange(fabric)
+            self.assert_connected(Machine("later", "switch1", 219).start(stack.callback), web)
+        evpn.await_paths(metal, reference, web)
+        exchange(linux + fabric)
+
+    @lab.long
     def test_switch_restarts_frr(self):
         connections = self.connect(metal, web)
         lab.lab_sh("bgp", "stop", "switch1")
@@ -337,6 +469,7 @@ class Evpn(evpn.Case):
             (network(vteps=[]), "spec.evpn.vteps"),
             (network(vteps=["2001:db8::1/128"]), "must have IPv4 addresses"),
             (network(accept=[]), "spec.evpn.accept"),
+            (network(dhcpServers=["10.1.0.5"]), "spec.evpn.dhcpServers"),
             (("Domain", DOMAIN, dict(encapsulation="geneve")), "neither with Geneve"),
             (("Domain", DOMAIN, dict(encryption="required")), "neither with Geneve"),
         ]:

@@ -15,7 +15,7 @@ from lab import eventually
 
 RESERVED_VNIS = 0, *range(0xFFFFFB, 0x1000000)
 ROUTER = "10.1.0.1", "fd01::1"
-SHADOW_PORT, SHADOW_MAC = 7794, "02:66:61:62:00:4e"
+SHADOW_PORT, SHADOW_MAC = 7985, "02:66:61:62:00:4e"
 
 
 def checksum(data):
@@ -97,17 +97,25 @@ class Trust(evpn.Case):
         evpn.apply(only_first)
         self.assert_refused("unknown_vtep", web, own + borrowed)
         self.assert_cut("unknown_vtep", connections)
-        for address in stranger.addresses:
-            self.assert_dropped("fab1", "unknown_destination", stranger, web.send, address)
+        # Its MAC address is now unknown, so its frames are flooded, but only to trusted VTEPs.
+        with evpn.capture("switch2") as has_arrived:
+            for address in stranger.addresses:
+                with evpn.capture("switch1", f"vx{VNI}") as is_flooded:
+                    web.send(address)
+                    self.assertTrue(is_flooded(5))
+            self.assertFalse(has_arrived(0.1))
         exchange(kept)
 
-    def test_vtep_sends_only_from_learned_macs_and_accepted_addresses(self):
+    def test_vtep_sends_only_from_accepted_addresses_and_no_endpoints_mac(self):
         self.assert_accepted(web, packets(metal, web))
         unlearned, unaccepted = Station("unlearned", "switch1", 231), Station("unaccepted", "switch1", 99)
-        self.assert_refused("wrong_vtep", web, packets(unlearned, web) + packets(db, web))
-        self.assert_refused("wrong_vtep", web, packets(metal, web, source_mac=db.mac))
+        self.assert_accepted(web, packets(unlearned, web))
+        self.assert_refused("wrong_vtep", web, packets(db, web))
+        for mac in db.mac, web.mac:
+            self.assert_refused("wrong_vtep", web, packets(metal, web, source_mac=mac))
         for owner in db, far, unaccepted, Station("router", "", 1):
-            self.assert_refused("wrong_vtep", web, packets(owner, web, source_mac=metal.mac))
+            for mac in metal.mac, unlearned.mac:
+                self.assert_refused("wrong_vtep", web, packets(owner, web, source_mac=mac))
 
     def test_machine_loses_an_address_that_an_endpoint_gets(self):
         virtual, added = Station("virtual", "", 250), Station("added", "fab2", 251)

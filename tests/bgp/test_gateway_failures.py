@@ -3,10 +3,12 @@
 import os
 import signal
 import socket
+import time
 from contextlib import ExitStack, contextmanager, suppress
 from subprocess import PIPE
 
 from gateway import NODES, Case, links
+from repair import assert_repaired, shell
 from traffic import PAYLOAD, Connection, exchange, exchange_datagrams, readable, repeating
 
 import lab
@@ -15,6 +17,7 @@ from lab import eventually
 PER_PATH = 8
 # More flows than an endpoint's first port block has ports.
 BURST = 200
+REPORT_SECONDS = 6
 
 
 class Survival(Case):
@@ -81,6 +84,43 @@ class Failures(Survival):
     def test_drain_loses_no_packet(self):
         self.drain_and_undrain()
 
+    @contextmanager
+    def udp_sessions(self):
+        """Yields a check that sessions from outside still have their backends, although the hash has changed."""
+        site = self.site
+        flows = [(path, self.enterContext(path.connect(socket.SOCK_DGRAM))) for path in site.paths("balancer") * 30]
+        first = [exchange_datagrams(site.servers, *flow) for flow in flows]
+
+        def check():
+            self.assertEqual([exchange_datagrams(site.servers, *flow) for flow in flows], first)
+
+        self.addCleanup(site.apply, backends=site.backends)
+        site.apply(backends=[*site.backends, "web3", "client"])
+        # Hosts report their sessions to the other nodes periodically, and no status shows it.
+        with repeating(check):
+            time.sleep(REPORT_SECONDS)
+        yield check
+        check()
+
+    def test_udp_sessions_keep_their_backends_through_a_drain(self):
+        self.addCleanup(lab.fabricctl, "node undrain fab1")
+        with self.udp_sessions() as check, repeating(check):
+            lab.fabricctl("node drain fab1")
+            self.await_only("fab2")
+
+    @lab.long
+    def test_udp_sessions_keep_their_backends_when_a_node_fails(self):
+        with self.udp_sessions() as check, self.interrupted("off"):
+            self.await_only("fab2")
+            check()
+
+    @lab.long
+    def test_udp_sessions_keep_their_backends_when_a_node_is_added(self):
+        self.addCleanup(self.site.apply, nodes=NODES)
+        with self.udp_sessions():
+            self.site.apply(nodes=lab.HOSTS)
+            self.site.await_ready()
+
     @lab.long
     def test_node_is_added_and_removed(self):
         self.addCleanup(self.site.apply, nodes=NODES)
@@ -103,6 +143,23 @@ class Failures(Survival):
             finally:
                 with self.interrupted("off"):
                     self.assert_works(self.site.paths())
+
+    @lab.long
+    def test_deleted_devices_and_routes_are_restored(self):
+        def state():
+            routes = "ip route show proto 77; ip -6 route show proto 77"
+            return shell("fab1", f"{routes}; ip -4 address | grep 169.254.77.1")
+
+        for command in [
+            "ip route flush proto 77",
+            "ip -6 route flush proto 77",
+            "ip address flush dev fabready",
+            "ip link set fabstandby down",
+            "ip link delete fabready",
+            "ip link delete fabstandby",
+        ]:
+            with self.subTest(command):
+                assert_repaired("fab1", command, state)
 
     def lose_link(self, how):
         with self.long_connections() as check:

@@ -110,13 +110,14 @@ def exchange(connections, first=0):
 
 
 def exchange_datagrams(servers, path, client, data=PAYLOAD):
-    """One datagram each way, without retries."""
+    """One datagram each way, without retries. Returns the server's name."""
     client.send(data)
     server = readable(servers.udp, path)
     received, peer = server.recvfrom(65535)
     check_source(path, peer)
     server.sendto(received, peer)
     assert readable([client], f"the reply of {path}").recv(65535) == data, f"{path}: the data differs"
+    return servers.udp[server]
 
 
 @contextmanager
