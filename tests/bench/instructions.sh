@@ -17,7 +17,7 @@ readonly INSTRUCTION_ROWS=(
     'nat:packet - source NAT, 64-byte packet'
     'nat:connection - source NAT, short connection'
 )
-readonly SETUPS=(raw minimal ovn fabric wireguard encrypted)
+readonly SETUPS=(raw minimal ovn fabric wireguard encrypted bridge provider previous)
 
 instructions_usage() {
     cat <<'USAGE'
@@ -25,7 +25,8 @@ usage: tests/bench.sh instructions [--setups SETUP,…] [--rows ROW,…] [--prof
                                    [--rounds 1] [--seconds 120] [--json FILE] [--markdown FILE]
 Counts instructions per operation in a QEMU guest, and prints Fabric/OVN beside each goal. Machine load has no effect.
 --setups   only these: raw, a veth; minimal, an eBPF tunnel; ovn, with the kernel datapath; fabric; wireguard, the bare
-           kernel module; encrypted, Fabric with that module
+           kernel module; encrypted, Fabric with that module; bridge, a VLAN on Linux bridges with stateful nftables
+           rules; provider, that VLAN as a provider network; previous, fabric with the binaries in FABRIC_PREVIOUS
 --rows     only these: idle, round-trip, packet, connection, megabyte; for OVN and Fabric also balancer:OPERATION and
            nat:OPERATION, where OPERATION is round-trip, packet or connection
 --profile  also print for each row: symbols, the instructions by function; lookups, the eBPF map operations by table;
@@ -34,7 +35,7 @@ Counts instructions per operation in a QEMU guest, and prints Fabric/OVN beside 
 --seconds  guest seconds over which the row idle is averaged
 --json     all samples and verdicts; --markdown: the table
 The exit code is 0 even if a goal is missed, and 1 if a validity check fails.
-Environment: FABRIC_BIN=DIR uses built binaries; FABRIC_KERNELS=DIR is the kernel cache.
+Environment: FABRIC_BIN=DIR uses built binaries; FABRIC_KERNELS=DIR is the kernel cache; FABRIC_PREVIOUS=DIR adds previous.
 Example: tests/bench.sh instructions --setups fabric --rows connection --profile symbols,lookups
 USAGE
 }
@@ -43,6 +44,7 @@ instructions() {
     local json='' markdown='' rows='' setups=${SETUPS[*]} profile='' kernel round setup
     local -a others=() goals
     rounds=1 seconds=120
+    [[ -n ${FABRIC_PREVIOUS:-} ]] || setups=${setups% previous}
     while (($#)); do
         case $1 in
             --setups) need_value "$@" && setups=${2//,/ } && shift 2 ;;
@@ -50,14 +52,19 @@ instructions() {
             *) others+=("$1") && shift ;;
         esac
     done
-    [[ "$setups " =~ ^((raw|minimal|ovn|fabric|wireguard|encrypted) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
+    [[ "$setups " =~ ^((raw|minimal|ovn|fabric|wireguard|encrypted|bridge|provider|previous) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
+    [[ $setups != *previous* || -n ${FABRIC_PREVIOUS:-} ]] || usage_error "the set-up previous needs FABRIC_PREVIOUS"
     [[ $profile =~ ^((symbols|lookups|memory)(,|$))*$ ]] || usage_error "--profile takes symbols, lookups and memory"
     prepare_rows instructions "${INSTRUCTION_ROWS[*]%% *}" "${others[@]}"
     "$repo/deploy/setup.sh" --for vm
     build_tools
     kernel=$(vm_kernel linux-image-6.12-cloud-amd64)
     for setup in $setups; do
-        guest_image "$setup" "$kernel"
+        if [[ $setup == previous ]]; then
+            FABRIC_BIN=$FABRIC_PREVIOUS guest_image fabric "$kernel"
+        else
+            guest_image "$setup" "$kernel"
+        fi
         for ((round = 1; round <= rounds; round++)); do
             say "measuring $setup, round $round of $rounds"
             boot_guest "$setup" "$kernel"
@@ -65,6 +72,8 @@ instructions() {
     done
     add_ratios fabric ovn
     add_ratios wireguard encrypted
+    add_ratios provider bridge
+    add_ratios fabric previous 100
     mapfile -t goals < <(instruction_goals)
     report_goals "{\"kernel\": \"$(ls "$kernel/lib/modules")\", \"seconds\": $seconds}" "${goals[@]}"
 }
@@ -78,7 +87,8 @@ guest_image() {
     case $1 in
         minimal) programs+=("$(tool fabric-minimal)") commands+=(jq) ;;
         ovn) modules+=(vport-geneve) && add_ovn "$root" ;;
-        fabric | encrypted)
+        bridge) commands+=(nft) modules+=(crc32c_generic 8021q nf_conntrack_bridge nft_ct nft_meta_bridge) ;;
+        fabric | encrypted | provider)
             programs+=("$(tool fabric-node)" "$(tool fabricctl)") commands+=(bpftool) modules+=(vxlan geneve sch_ingress cls_bpf tun)
             ;;&
         wireguard | encrypted) commands+=(wg) modules+=(wireguard) ;;
@@ -128,17 +138,17 @@ boot_guest() {
     timeout --foreground 3600 qemu-system-x86_64 -machine q35 -accel tcg -cpu max,-erms -smp 1 -m 2048 \
         -icount shift=0,sleep=off -rtc clock=vm -nodefaults -display none -serial stdio -no-reboot \
         -kernel "$2"/boot/vmlinuz-* -initrd "$samples.initrd" \
-        -append "$VM_KERNEL_OPTIONS nokaslr tsc=reliable setup=$1 rows=$wanted profiles=$profile seconds=$seconds" \
+        -append "$VM_KERNEL_OPTIONS nokaslr tsc=reliable setup=${1/previous/fabric} rows=$wanted profiles=$profile seconds=$seconds" \
         </dev/null | sed -u 's/\r//' | tee "$log" | sed -un 's/^profile //p' || true
     grep -qx finished "$log" || { tail -n 60 "$log" >&2 && die "the guest for $1 failed"; }
-    sed -n 's/^sample //p' "$log" >>"$samples"
+    sed -n "s/@fabric /@$1 /; s/^sample //p" "$log" >>"$samples"
 }
 
-# add_ratios SETUP BASE: divides each sample of one set-up by the other's of the same round.
+# add_ratios SETUP BASE [FACTOR]: divides each sample of one set-up by the other's of the same round.
 add_ratios() {
-    awk -v setup="$1" -v base="$2" '{ split($1, name, "@"); round = ++count[$1]; value[$1, round] = $2 }
+    awk -v setup="$1" -v base="$2" -v factor="${3:-1}" '{ split($1, name, "@"); round = ++count[$1]; value[$1, round] = $2 }
          (name[1] "@" setup, round) in value && (name[1] "@" base, round) in value && (name[2] == setup || name[2] == base) {
-             print name[1] "@" setup "/" base, value[name[1] "@" setup, round] / value[name[1] "@" base, round] }' "$samples" >"$samples.ratios"
+             print name[1] "@" setup "/" base, factor * value[name[1] "@" setup, round] / value[name[1] "@" base, round] }' "$samples" >"$samples.ratios"
     cat "$samples.ratios" >>"$samples"
 }
 
@@ -150,5 +160,9 @@ instruction_goals() {
         done
         echo "$row@fabric/ovn <= $goal $what: fabric / ovn"
         echo "$row@wireguard/encrypted - - $what: wireguard / encrypted"
+        [[ $row == packet || $row == connection ]] && goal=1 || goal=-
+        echo "$row@provider/bridge <= $goal $what: provider / bridge"
+        [[ $row != idle ]] && goal=101 || goal=-
+        echo "$row@fabric/previous <= $goal $what: fabric / previous, %"
     done < <(printf '%s\n' "${INSTRUCTION_ROWS[@]}")
 }

@@ -2,6 +2,7 @@
 # Fabric with default settings, for init.sh. ovn.sh builds the same network.
 # shellcheck disable=SC2154 # set by init.sh
 
+# make_fabric [CONFIGURATION-LINE…]
 make_fabric() {
     local n
     make_hosts
@@ -9,7 +10,7 @@ make_fabric() {
         mkdir "/run/h$n/bpf"
         mount -t bpf bpf "/run/h$n/bpf"
         printf '%s\n' '[node]' "name = 'h$n'" "data = '/run/h$n/data'" '[mesh]' "listen = '192.0.2.$n'" '[api]' \
-            "socket = '/run/h$n/api.sock'" "https = '192.0.2.$n'" '[datapath]' "bpffs = '/run/h$n/bpf'" >"/run/h$n/config.toml"
+            "socket = '/run/h$n/api.sock'" "https = '192.0.2.$n'" '[datapath]' "bpffs = '/run/h$n/bpf'" "$@" >"/run/h$n/config.toml"
     done
     node h1 init
     node h1 run &

@@ -20,7 +20,7 @@ echo guest >/etc/hostname
 echo root:x:0:0::/tmp:/bin/sh >/etc/passwd
 set -euo pipefail
 trap '(($? == 0)) || tail -n 5 /run/*/*.log || true; poweroff -f' EXIT
-for part in say ways fabric ovn encryption profile; do
+for part in say ways fabric ovn encryption vlan profile; do
     # shellcheck source=/dev/null
     source "/bench/$part.sh"
 done
@@ -48,7 +48,7 @@ main() {
     ! has_policy || check_policy
     for row in ${rows//,/ }; do
         if [[ $row == *:* ]]; then
-            has_policy || continue
+            has_router || continue
             [[ $row == "$path":* ]] || use_path "${row%:*}"
         fi
         measure "$row" "${row#*:}"
@@ -56,7 +56,8 @@ main() {
     echo finished
 }
 
-has_policy() { [[ $setup == ovn || $setup == fabric ]]; }
+has_router() { [[ $setup == ovn || $setup == fabric ]]; }
+has_policy() { has_router || [[ $setup == bridge || $setup == provider ]]; }
 
 # For ways.sh.
 tool() { echo "${1##*/}"; }

@@ -21,7 +21,7 @@ profile_symbols() {
 
 # The memory of the second host's daemon: its resident set, and the maps and programs that it has open.
 profile_memory() {
-    [[ $setup == fabric ]] || return 0
+    [[ $setup == fabric || $setup == provider ]] || return 0
     local pid
     for pid in $(ip netns pids h2); do
         [[ $(</proc/"$pid"/comm) != fabric-node ]] || break
