@@ -30,15 +30,26 @@ class Sessions(campus.Case):
         except OSError as error:
             return error
 
-    def test_flow_that_is_older_than_its_load_balancer_loses_its_snat_source(self):
-        self.add_gateway(gateway())
-        inside = paths("lan1", BALANCER) + paths("lan3", BALANCER)
+    def assert_adopted(self, inside, **fields):
+        """Flows that left through the gateway reach a new load balancer's backend from their own address."""
         flows = self.open(inside)
         for _, client in flows * 2:
             self.arrival(client)
-        self.add(balancer(PORTS, "lan2", addresses=BALANCER))
+        self.add(balancer(PORTS, "lan2", **fields))
         for path, client in self.open(inside) + flows:
             eventually(lambda client=client: self.arrival(client), ("lan2", path.source))
+
+    def test_flow_is_older_than_its_load_balancer(self):
+        self.add_gateway(gateway(), *campus.floating_ips("lan3"))
+        self.assert_adopted(paths("lan1", BALANCER) + paths("lan3", BALANCER), addresses=BALANCER)
+
+    def test_flow_is_older_than_its_interception(self):
+        self.add_gateway(gateway())
+        self.assert_adopted(paths("lan3", REMOTE), network="lan", intercept=REMOTE)
+
+    def test_flow_in_mode_host_is_older_than_its_interception(self):
+        self.add_host_gateway()
+        self.assert_adopted(paths("lan3", REMOTE), network="lan", intercept=REMOTE)
 
     def test_sessions_keep_their_backends_through_a_failover(self):
         self.add_gateway(gateway(), balancer(PORTS, "lan1", "lan3", addresses=BALANCER))

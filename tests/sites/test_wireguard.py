@@ -37,7 +37,7 @@ class RoutedHosts(campus.Case):
         for host, router in LINKS.items():
             lab.ip(host, f"route add 198.18.0.0/16 via {router}")
         self.assert_encrypts()
-        assert_repaired("fab1", "nft flush ruleset", lambda: shell("fab1", "nft --stateless list ruleset"))
+        assert_repaired("fab1", "nft flush ruleset inet", lambda: shell("fab1", "nft list ruleset inet"))
         lab.ip("fab1", "link set up0 down")
         self.assert_connected()
         lab.ip("fab1", "link set up0 up", f"route add 198.18.0.0/16 via {LINKS['fab1']}")
