@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
-    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,servers,demo}; do
+    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,servers,demo} vlan vlan/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -42,6 +42,13 @@ usage: lab.sh [--id LAB] COMMAND
   kubernetes kubectl ARGUMENT…            run kubectl, as admin; the only image is localhost/busybox:lab
   kubernetes stop|kill|start NODE         SIGTERM, SIGKILL or start its fabric-kube controller
   kubernetes reset NODE                   kill its kubelet, containerd and pods without CNI DEL, and start the node again
+  vlan                                    reach a workload from a VLAN, stop another machine by policy, and move the workload
+                                          during a download; uses the lab if it is up, otherwise a temporary one
+  vlan up                                 make each host's eth0 the provider physnet1; makes a lab of two hosts if none is up
+  vlan machine NAME VLAN|untagged ADDRESS/LENGTH…
+                                          add a machine to the hosts' switch
+  vlan tag NAME INTERFACE VLAN            make an interface of a machine or workload send and accept only that tag
+  vlan exec NAME -- CMD…                  run CMD in a machine's namespace
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -257,7 +264,7 @@ main() {
     command=$1
     shift
     case $command in
-        up | vm | openstack | bgp | kubernetes) ;;
+        up | vm | openstack | bgp | kubernetes | vlan) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

@@ -19,6 +19,7 @@ https = "$address"
 bpffs = "$dir/bpf"
 [log]
 level = "${FABRIC_LOG:-info}"
+${extra_config:-}
 TOML
 }
 

@@ -40,7 +40,7 @@ plug_outside() {
     ip -n "$(namespace "$1")" link set ext0 up
 }
 
-# start_nginx NAME: serves a page with that name and the client's address, over HTTP and HTTPS.
+# start_nginx NAME: serves a page with that name and the client's address, and the file `download` of its folder, over HTTP and HTTPS.
 start_nginx() {
     local dir
     dir=$(state)/nginx/$1
@@ -57,7 +57,12 @@ http {
     $(printf '%s_temp_path temp; ' client_body proxy fastcgi scgi uwsgi)
     ssl_certificate certificate;
     ssl_certificate_key key;
-    server { listen 80; listen 443 ssl; return 200 "$1 sees \$remote_addr\n"; }
+    server {
+        listen 80;
+        listen 443 ssl;
+        location / { return 200 "$1 sees \$remote_addr\n"; }
+        location = /download { root .; }
+    }
 }
 CONF
     setsid nsenter --net="/run/netns/$(namespace "$1")" nginx -p "$dir" -c nginx.conf </dev/null >"$dir/log" 2>&1 9>&- &
