@@ -15,7 +15,7 @@ REPO = Path(__file__).resolve().parents[1]
 SCRIPT = REPO / "deploy/lab.sh"
 STATE = Path("/run/fabric-lab") / ID
 HOSTS = ["fab1", "fab2", "fab3"]
-API_HOST = "fab3"
+API_HOST = os.environ.get("FABRIC_API_HOST", "fab3")
 DEADLINE = 30
 CLONE_NEWNET = 0x40000000
 
