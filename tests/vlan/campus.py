@@ -66,10 +66,10 @@ def settle():
         lab.fabricctl("status --wait", host)
 
 
-def add(cleanup, *objects):
-    apply(*objects)
+def add(cleanup, *objects, domain=DOMAIN):
+    lab.apply(domain, *objects)
     for kind, name, _ in objects:
-        cleanup(lab.fabricctl, f"delete {kind.lower()} {DOMAIN}/{name}")
+        cleanup(lab.fabricctl, f"delete {kind.lower()} {domain}/{name}")
 
 
 def add_namespace(cleanup, name):
@@ -94,11 +94,12 @@ class Station:
     subnet: int
     number: int
     mac: str = ""
+    domain: str = DOMAIN
 
     def __post_init__(self):
         self.addresses = addresses(self.subnet, self.number)
         self.mac = self.mac or f"02:00:00:00:{self.subnet:02x}:{self.number:02x}"
-        self.id = f"{DOMAIN}/{self.name}"
+        self.id = f"{self.domain}/{self.name}"
 
     def endpoint(self, **fields):
         spec = dict(network=f"net{self.subnet}", addresses=self.addresses, mac=self.mac)
@@ -106,7 +107,7 @@ class Station:
 
     def as_container(self, cleanup, host, **fields):
         add_namespace(cleanup, self.name)
-        add(cleanup, self.endpoint(**fields))
+        add(cleanup, self.endpoint(**fields), domain=self.domain)
         self.attach(host)
         return self
 
@@ -227,6 +228,9 @@ desk, remote = Station("desk", LAN, 201), Station("remote", WAN, 2)
 class Case(unittest.TestCase):
     """The tests of a class share the site and the domain, and each restores what it has changed."""
 
+    # Where `add` and `assert_refused` put their objects.
+    domain = DOMAIN
+
     @classmethod
     def setUpClass(cls):
         cleanup = cls.addClassCleanup
@@ -251,7 +255,7 @@ class Case(unittest.TestCase):
         self.addCleanup(settle)
 
     def add(self, *objects):
-        add(self.addCleanup, *objects)
+        add(self.addCleanup, *objects, domain=self.domain)
 
     def change(self, changed, original):
         apply(changed)
@@ -304,4 +308,4 @@ class Case(unittest.TestCase):
                 self.assertRaises(BlockingIOError, sock.recv, 1)
 
     def assert_refused(self, message, *objects):
-        self.assertIn(message, apply(*objects, status=65))
+        self.assertIn(message, lab.apply(self.domain, *objects, status=65))

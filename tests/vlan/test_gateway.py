@@ -1,25 +1,28 @@
 """Gateways with `vlan`, on the interface that also carries the underlay and a provider network."""
 
 import campus
-from campus import BULK, DOMAIN, EDGE, FRONT, HOSTS, LAN, Station, addresses, db, desk, remote, web
+from campus import BULK, EDGE, FRONT, HOSTS, LAN, Station, addresses, db, desk, remote, web
 
 import lab
 from bgp.traffic import exchange
 from lab import eventually
 
-job = Station("job", FRONT, 11)
+job = Station("job", FRONT, 11, domain="tenant")
 
 
 def active_node():
-    return lab.query(f"get gateway {DOMAIN}/out", "fab2")["status"].get("active")
+    return lab.query(f"get gateway {job.domain}/out", "fab2")["status"].get("active")
 
 
 class Gateway(campus.Case):
+    domain = job.domain
+
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        outside = campus.policy("outside", "allow", dict(cidrs=["0.0.0.0/0", "::/0"]))
-        campus.apply(campus.network(FRONT), ("Router", "core", dict(networks=["net1"])), outside)
+        domain = "Domain", cls.domain, dict(defaultPolicy="allow")
+        lab.apply(cls.domain, domain, campus.network(FRONT), ("Router", "core", dict(networks=["net1"])))
+        cls.addClassCleanup(lab.fabricctl, f"delete domain {cls.domain} --cascade")
         job.as_container(cls.addClassCleanup, "fab2")
 
     def add_gateway(self, vlan, **fields):
@@ -44,7 +47,7 @@ class Gateway(campus.Case):
 
     def test_routed(self):
         virtual = addresses(EDGE, 20)
-        self.add_gateway(EDGE, mode="routed", virtualAddresses=virtual)
+        self.add_gateway(EDGE, mode="routed", virtualAddresses=virtual, routedPrefixes=campus.prefixes(FRONT))
         lab.ip("router", *map("route add {} via {}".format, campus.prefixes(FRONT), virtual))
         self.assert_connected(job, remote)
 
