@@ -19,6 +19,7 @@ from .events import NEW_INTERFACE_SECONDS, Events
 from .load import Load
 from .recorder import Recorder
 from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, SameHostTenant
+from .vlan import VlanTenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
 ROUND_SECONDS = 60
@@ -35,12 +36,13 @@ class Soak:
         nat_tenant, events = (BgpTenant, BgpEvents) if bgp else (NatTenant, Events)
         domains = [("red", VXLAN), ("blue", GENEVE), ("green", ENCRYPTED)]
         self.nat_tenants = [nat_tenant(name, index, tunnel, has_bulk) for index, (name, tunnel) in enumerate(domains)]
-        self.tenants = [*self.nat_tenants, SameHostTenant("gray", len(domains), GENEVE)]
+        vlan_tenant = VlanTenant("teal", len(domains) + 1, VXLAN)
+        self.tenants = [*self.nat_tenants, SameHostTenant("gray", len(domains), GENEVE), vlan_tenant]
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths)
         self.connections = LongConnections(self.recorder, self.paths)
-        self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants)
+        self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants, vlan_tenant)
         self.load_seconds = 0
         self.planned, self.is_partial = self.events.planned(), bool(arguments.event)
         if unknown := set(arguments.event) - set(self.planned):

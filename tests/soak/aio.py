@@ -29,6 +29,7 @@ class StepError(Exception):
 async def up():
     os.environ.update(FABRIC_BIN=str(BINARIES))
     await lab_sh("up", "--hosts", len(HOSTS), "--empty")
+    await lab_sh("vlan", "up")
     FILES.mkdir()
 
 

@@ -17,6 +17,7 @@ from .load import DNS_TIMEOUT, HTTP_TIMEOUT, TFTP_RETRIES, TIMEOUTS, Load
 from .machine import Machine
 from .recorder import Recorder
 from .tenant import API_HOST, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path
+from .vlan import VlanTenant
 
 # How long an intermediate state, such as a drained node, carries the load.
 DWELL = 1.5
@@ -42,12 +43,13 @@ class Events:
     load: Load
     connections: LongConnections
     tenants: list[NatTenant]
+    vlan_tenant: VlanTenant
 
     def planned(self):
         """The events that can run in any order."""
         per_tenant = [self.scale, self.replace_backend, self.move_floating_ip, self.migrate, self.run_containers]
         events = {event.__name__: self.for_two_tenants(event) for event in [*per_tenant, self.edit_policies]}
-        shared = [self.drain_gateway, self.restart_daemons, self.rotate_keys]
+        shared = [self.drain_gateway, self.restart_daemons, self.rotate_keys, self.migrate_on_vlan]
         return events | {event.__name__: event for event in shared}
 
     def for_two_tenants(self, event):
@@ -108,17 +110,26 @@ class Events:
 
     async def migrate(self, tenant, random):
         for guest in tenant.client, random.choice([*movable_backends(tenant), tenant.holder]):
-            destination = random.choice([host for host in OTHER_HOSTS if host != guest.host])
-            self.recorder.log(f"  {guest.name} from {guest.host} to {destination}")
-            self.allow_new_interface(guest)
-            cutover, known = await guest.migrate(destination)
-            self.recorder.log(f"  {guest.name} moved in {known - cutover:.1f} s")
+            await self.move(tenant, random, guest)
+            self.allow_late_checks(guest)
+
+    async def migrate_on_vlan(self):
+        tenant = self.vlan_tenant
+        await self.move(tenant, self.random, tenant.client, tenant.subport)
+        await self.move(tenant, self.random, tenant.server)
+
+    async def move(self, tenant, random, parent, *subports):
+        destination = random.choice([host for host in OTHER_HOSTS if host != parent.host])
+        self.recorder.log(f"  {parent.name} from {parent.host} to {destination}")
+        self.allow_new_interface(parent)
+        cutover, known = await parent.migrate(destination)
+        self.recorder.log(f"  {parent.name} moved in {known - cutover:.1f} s")
+        for guest in parent, *subports:
             addresses = [target(tenant.name, address) for address in tenant.addresses_of(guest)]
             self.recorder.allow(causes.PAUSED_GUEST, [guest, *addresses], cutover - MARGIN, known + MARGIN)
             self.recorder.allow(causes.PAUSED_GUEST_TCP, tenant.peers_of(guest), cutover)
             self.recorder.allow(causes.IN_FLIGHT, [guest, gone(tenant.name), NO_DOMAIN], cutover, known)
-            self.recorder.allow(causes.ANNOUNCEMENT, [guest], cutover, limit=1)
-            self.allow_late_checks(guest)
+        self.recorder.allow(causes.ANNOUNCEMENT, [parent], cutover, limit=1)
 
     async def run_containers(self, tenant, random):
         """Starts a container that sends a burst at once, and deletes it."""

@@ -56,8 +56,8 @@ class Tenant:
         self.client = self.add_guest("client", outside.MASQUERADING_HOST)
         self.policy_revision = 0
 
-    def add_guest(self, role, host):
-        subnet = FRONT if role == "client" else BACK
+    def add_guest(self, role, host, subnet=None):
+        subnet = subnet or (FRONT if role == "client" else BACK)
         number = min(set(range(10, 100)) - {guest.number for guest in self.guests})
         endpoint = f"vm-{number}"
         identity = dict(domain=self.name, endpoint=endpoint, subnet=subnet, number=number)
