@@ -48,7 +48,7 @@ readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light tcpdump wireguard-go)
 readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
-    chromium fonts-liberation libfaketime prometheus wireguard-tools
+    chromium fonts-liberation libfaketime prometheus wireguard-tools iptables
     python3-{configobj,jinja2,jsonpatch,jsonschema,netifaces,oauthlib,requests,serial,yaml})
 readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)

@@ -4,9 +4,9 @@
 
 # Clippy is a lint too, but reports last.
 readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
-readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic demo guide console)
+readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic vlan/traffic demo guide console)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,tempest,ansible}
-    kubernetes/{demo,cluster,ansible} recovery/ansible)
+    kubernetes/{demo,cluster,ansible} recovery/ansible vlan/demo sites incus)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -51,6 +51,10 @@ run_doc() { cargo test --workspace --locked --doc; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 run_ansible() { tests/ansible/namespaces.sh; }
 run_bgp_traffic() { tests/bgp/run.sh; }
+run_vlan_traffic() { tests/vlan/run.sh; }
+run_vlan_demo() { deploy/lab.sh --id "t$$-vlan" vlan; }
+run_sites() { tests/sites/run.sh; }
+run_incus() { tests/incus/run.sh; }
 run_guide() { tests/guide.sh; }
 run_console() { tests/console.sh; }
 run_soak() { PYTHONPATH=tests python3 -B -m soak; }

@@ -31,6 +31,7 @@ class Gateway(campus.Case):
         self.add(("Gateway", "out", dict(router="core", **uplink, **fields)))
         eventually(active_node, "fab1")
 
+    @lab.long
     def test_nat_fails_over_and_back(self):
         snat = addresses(EDGE, 10)
         self.add_gateway(EDGE, mode="nat", snatAddresses=snat)
@@ -51,6 +52,7 @@ class Gateway(campus.Case):
         lab.ip("router", *map("route add {} via {}".format, campus.prefixes(FRONT), virtual))
         self.assert_connected(job, remote)
 
+    @lab.long
     def test_gateway_shares_the_vlan_of_a_provider_network(self):
         snat, floating = addresses(LAN, 40), addresses(LAN, 48)
         self.add_gateway(LAN, mode="nat", snatAddresses=snat, addressPool=[f"{floating[0]}/32", f"{floating[1]}/128"])

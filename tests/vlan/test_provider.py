@@ -33,9 +33,11 @@ class Provider(campus.Case):
                 with path.connect(socket.SOCK_DGRAM) as sock:
                     exchange_datagrams(servers, path, sock, BULK[:size])
 
+    @lab.long
     def test_broadcasts_arrive_once(self):
         self.assert_broadcasts_arrive_once(web, app, db, desk)
 
+    @lab.long
     def test_untagged_network_shares_the_hosts_subnet(self):
         self.add(provider(UNTAGGED), campus.network(FRONT))
         flat = Station("flat", UNTAGGED, 11).as_container(self.addCleanup, "fab1")
@@ -55,6 +57,7 @@ class Provider(campus.Case):
         self.add(campus.denial(flat, "ingress", campus.selector(**campus.MACHINES)))
         self.assert_dropped("fab1", "policy", hosts[0], flat)
 
+    @lab.long
     def test_other_vlans_reach_the_host_and_no_endpoint(self):
         stray = Station("stray", LAN, 202)
         campus.add_namespace(self.addCleanup, stray.name)
@@ -94,6 +97,7 @@ class Provider(campus.Case):
                     for station in denied:
                         self.assert_dropped("fab1", "policy", *(station, web)[::order])
 
+    @lab.long
     def test_changed_labels_cut_open_connections(self):
         connections = self.connect(desk, web)
         exchange(connections)
@@ -113,10 +117,12 @@ class Provider(campus.Case):
         with self.dropping("fab1", "ether_type"):
             web.announce(f"8100 {OFFICE:04x}")
 
+    @lab.long
     def test_machine_with_an_endpoints_address_has_no_labels(self):
         self.assert_connected(web, desk)
         self.assert_dropped("fab1", "policy", desk, web, db.addresses)
 
+    @lab.long
     def test_icmp_errors_of_the_sites_router_need_no_rule(self):
         narrow = Station("narrow", WAN, 3).as_machine(self.addCleanup)
         lab.ip("router", *(f"route add {each} dev vlan{WAN} mtu lock 1300" for each in narrow.addresses))
@@ -133,6 +139,7 @@ class Provider(campus.Case):
         self.enterContext(lab.background("router", "dnsmasq", *options.split(), *ranges, stderr=DEVNULL))
         eventually(lambda: ":67 " in lab.run("router", "ss", "-lun"))
 
+    @lab.long
     def test_fabric_serves_dhcp_and_dns_only_to_endpoints(self):
         self.start_site_dhcp()
         self.add(provider(OFFICE, dhcp=True, dns=True, allocationRanges=["10.121.0.21-10.121.0.21"]))
@@ -176,6 +183,7 @@ class Provider(campus.Case):
             pass
         exchange(connections, first=1)
 
+    @lab.long
     def test_chain_mirrors_to_another_host(self):
         self.add(chain(dict(function="builtin/mirror", mirrorTo=db.name)))
         with lab.inside(db.name), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as mirror:
@@ -185,6 +193,7 @@ class Provider(campus.Case):
             for _ in "request", "reply":
                 eventually(lambda: mirror.recv(2000).endswith(BULK[: campus.FULL_SIZE]), interval=0)
 
+    @lab.long
     def test_chain_passes_an_appliance_on_another_host(self):
         ports = Station("fw-in", LAN, 31), Station("fw-out", LAN, 32)
         appliance = dict(instances=[{"in": "fw-in", "out": "fw-out"}])
@@ -202,6 +211,7 @@ class Provider(campus.Case):
         lab.ip("firewall", "link set br0 down")
         self.assertFalse(desk.pings(web.addresses[0]))
 
+    @lab.long
     def test_trace_and_flows(self):
         exchange(self.connect(desk, web))
         self.assertIn(desk.addresses[0], lab.fabricctl(f"flows {web.id} --port {PORT} --protocol tcp"))
@@ -215,6 +225,7 @@ class Provider(campus.Case):
         self.assert_dropped("fab1", "policy", desk, web)
         eventually(lambda: "denial" in lab.fabricctl(f"flows {web.id} --dropped --from {desk.addresses[0]}"))
 
+    @lab.long
     def test_traffic_outlives_the_daemon(self):
         connections = self.connect(desk, db)
         with repeating(lambda: exchange(connections)):
@@ -229,6 +240,7 @@ class Provider(campus.Case):
                 lab.lab_sh("start", "fab2")
             campus.settle()
 
+    @lab.long
     def test_provider_that_is_missing_late_or_recreated(self):
         config = lab.STATE / "fab1/config.toml"
         original = config.read_text()

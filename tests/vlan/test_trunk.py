@@ -34,6 +34,7 @@ class Trunk(campus.Case):
         self.assert_broadcasts_arrive_once(inner, back)
         self.assert_broadcasts_arrive_once(outer, web, db, desk)
 
+    @lab.long
     def test_subport_gets_dhcp(self):
         self.assertEqual(inner.lease()["ip"], inner.addresses[0])
 
@@ -44,11 +45,13 @@ class Trunk(campus.Case):
         self.assert_dropped(guest.host, "policy", inner, back)
         self.assert_connected(guest, front)
 
+    @lab.long
     def test_unknown_and_double_tags_are_dropped(self):
         for sender in guest, outer:
             with self.dropping(guest.host, "ether_type"):
                 sender.announce(f"8100 {LAN:04x}")
 
+    @lab.long
     def test_deleted_subport_leaves_nothing(self):
         before, extra = set(campus.links(guest.host)), Station("extra", BACK, 22)
         with ExitStack() as stack:
@@ -56,6 +59,7 @@ class Trunk(campus.Case):
             self.assert_connected(extra, inner)
         eventually(lambda: set(campus.links(guest.host)), before)
 
+    @lab.long
     def test_subports_migrate_with_their_parent(self):
         connections = [each for pair in PAIRS for each in self.connect(*pair)]
         # Only the migrated connection state lets the peers send.
@@ -67,6 +71,7 @@ class Trunk(campus.Case):
                 station.await_host(host)
             exchange(connections)
 
+    @lab.long
     def test_aborted_migration_changes_nothing(self):
         connections = [each for pair in PAIRS for each in self.connect(*pair)]
         for step in guest.prepare, guest.delete_tap:
@@ -75,6 +80,7 @@ class Trunk(campus.Case):
             exchange(connections, first=1)
         eventually(lambda: [name for name in campus.links("fab2") if name.startswith("fabt")], [])
 
+    @lab.long
     def test_binding_follows_a_guest_that_restarts_elsewhere(self):
         for host in "fab2", "fab1":
             guest.delete_tap(guest.host)
@@ -86,6 +92,7 @@ class Trunk(campus.Case):
             for pair in PAIRS:
                 exchange(self.connect(*pair))
 
+    @lab.long
     def test_binding_keeps_to_allowed_hosts(self):
         pinned = Guest("pinned", FRONT, 22).start(self.addCleanup, "fab1", allowedHosts=["fab1"])
         pinned.add_tap("fab2")

@@ -246,13 +246,6 @@ fn router_enforces_egress_segment_mtu() {
     let sized = |to: &Workload, length: usize| udp4_ports(&WEB, to, (1, 2), &vec![7; length - 28]);
     let sized6 = |to: &Workload, length: usize| udp6_ports(&WEB, to, (1, 2), &vec![7; length - 48]);
     let too_big = |frame: &[u8], mtu| router_error(Reason::Mtu, frame, (3, 4), (2, 0), mtu);
-    let mut may_be_cut = sized(&app, 1301);
-    assert_eq!(may_be_cut[20], 0x40, "DF");
-    may_be_cut[20] = 0;
-    let may_be_cut = with_ttl(&may_be_cut, may_be_cut[22]);
-    // Fragments re-enter the port, and a test run shows only the last: 21 bytes, at offset 160 × 8.
-    let mut last_fragment = [&may_be_cut[..34], &may_be_cut[34 + 1280..]].concat();
-    last_fragment[16..22].copy_from_slice(&[0, 21, 0, 0, 0, 160]);
     harness.table_cached(
         "from_endpoint",
         vec![(
@@ -265,11 +258,6 @@ fn router_enforces_egress_segment_mtu() {
         "from_endpoint",
         vec![
             ("one byte more", sized(&app, 1301), too_big(&sized(&app, 1301), 1300)),
-            (
-                "without DF",
-                may_be_cut.clone(),
-                Fate::Redirected(with_ttl(&last_fragment, last_fragment[22]), 0),
-            ),
             (
                 "one byte more over IPv6",
                 sized6(&app, 1301),
@@ -302,6 +290,17 @@ fn router_enforces_egress_segment_mtu() {
         ),
         Fate::Redirected(..)
     ));
+    let mut may_be_cut = sized(&app, 1301);
+    assert_eq!(may_be_cut[20], 0x40, "DF");
+    may_be_cut[20] = 0;
+    let may_be_cut = with_ttl(&may_be_cut, may_be_cut[22]);
+    // Fragments re-enter the port, and a test run shows only the last: 21 bytes, at offset 160 × 8.
+    let mut last_fragment = [&may_be_cut[..34], &may_be_cut[34 + 1280..]].concat();
+    last_fragment[16..22].copy_from_slice(&[0, 21, 0, 0, 0, 160]);
+    assert_eq!(
+        harness.fate("from_endpoint", "without DF", &may_be_cut, Default::default()),
+        Fate::Redirected(with_ttl(&last_fragment, last_fragment[22]), 0)
+    );
 }
 
 #[test]
