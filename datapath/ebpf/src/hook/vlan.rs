@@ -8,7 +8,7 @@ use aya_ebpf::helpers::bpf_clone_redirect;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::vlan::Vlan;
-use datapath_common::{HERE, Reason, SLOT_FROM_PROVIDER, SLOT_PROVIDER, StationKey};
+use datapath_common::{HERE, Reason, SLOT_FROM_PROVIDER, SLOT_PROVIDER, Station, StationKey};
 
 use super::{from_underlay, stub};
 use crate::base::headers::{ETHERNET, Ethernet, MacWords};
@@ -130,10 +130,8 @@ fn member(members: &Vlan, mac: MacWords) -> u32 {
         zero: [0; 2],
     };
     // SAFETY: one word of the kernel's entry. The pipeline looks the address up again.
-    match STATIONS
-        .get_ptr(key)
-        .is_some_and(|station| unsafe { (*station).peer } == HERE)
-    {
+    let is_local = |station: *const Station| unsafe { (*station).peer } == HERE;
+    match STATIONS.get_ptr(key).is_some_and(is_local) {
         true => ENDPOINTS,
         false => WIRE,
     }

@@ -50,7 +50,13 @@ fn lower(packet: &mut Packet, walk: &Walk, offset: u32, offered: u16) -> Option<
         .filter(|largest| *largest < offered.into())? as u16;
     packet.store(walk.ip.upper + offset, 2, &largest.to_be_bytes()).ok()?;
     // At an odd offset, the checksum takes the bytes in the other order.
-    let summed = |mss: u16| u64::from(if offset % 2 == 0 { mss.to_be() } else { mss.to_le() });
+    let summed = |mss: u16| {
+        u64::from(if offset.is_multiple_of(2) {
+            mss.to_be()
+        } else {
+            mss.to_le()
+        })
+    };
     let checksum = walk.ip.upper + offset_of!(Tcp, checksum) as u32;
     // SAFETY: the context is the program's own, and the helper checks the offset.
     unsafe { bpf_l4_csum_replace(packet.skb(), checksum, summed(offered), summed(largest), 2) };

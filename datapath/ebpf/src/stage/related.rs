@@ -30,7 +30,7 @@ pub fn check(walk: &mut Walk) -> Result<(), Reason> {
         (walk.tuple.domain, walk.tuple.ports) = (walk.owner.domain, walk.nat.real_ports.rotate_left(16));
         walk.tuple.protocol |= walk.flow.zone;
     }
-    if !walk.nat.inbound && !concerned(walk) && !(walk.tunnelled() && walk.arrival.provider != 0) {
+    if !(walk.nat.inbound || concerned(walk) || walk.tunnelled() && walk.arrival.provider != 0) {
         return Err(Reason::Unrelated);
     }
     if !quoted(walk) {
