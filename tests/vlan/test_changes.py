@@ -6,7 +6,7 @@ from dataclasses import replace
 from subprocess import DEVNULL
 
 import campus
-from campus import FRONT, LAN, OFFICE, Guest, Station, app, db, desk, provider, remote, web
+from campus import FRONT, LAN, OFFICE, UNTAGGED, Guest, Station, app, db, desk, provider, remote, web
 
 import lab
 from lab import eventually
@@ -83,6 +83,14 @@ class Changes(campus.Case):
                 add_macvlan(stack.callback, holder.name, address)
                 for client in remote, app:
                     await_answer(client, address)
+
+    def test_macvlan_fails_over_between_hosts(self):
+        self.add(provider(UNTAGGED))
+        flat = Station("flat", UNTAGGED, 11).as_container(self.addCleanup, "fab1")
+        for host in "fab1", "fab2", "fab1":
+            with ExitStack() as stack:
+                add_macvlan(stack.callback, host, "192.0.2.55")
+                await_answer(flat, "192.0.2.55")
 
     def test_igmp_reports_need_no_rule(self):
         lab.ip(web.name, "address add 239.1.1.1/32 dev eth0 autojoin")

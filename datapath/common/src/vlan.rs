@@ -28,6 +28,16 @@ layouts! {
         veth_mac: [u8; 6],
     }
 
+    /// Key of `HOST_MACS`: a further MAC address of the host on a VLAN, such as a macvlan's.
+    HostMacKey {
+        /// The parent interface.
+        ifindex: u32,
+        /// As `VlanKey::vlan`.
+        vlan: u16,
+        /// The address.
+        mac: [u8; 6],
+    }
+
     /// Value of `VLAN_EXITS`, keyed by a [`provider_id`] or by the far end of a VLAN veth: where frames leave.
     VlanExit {
         /// The parent interface.

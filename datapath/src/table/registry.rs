@@ -103,6 +103,7 @@ macro_rules! map_table {
             pinned {
                 "PROGRAMS": u32 => u32, Persistent;
                 "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
+                "HOST_MACS": abi::vlan::HostMacKey => u32, Persistent;
                 "BGP_NODES": abi::Address => abi::bgp::BgpNode, Persistent;
                 "RETURN_NODES": abi::ConnectionKey => u32, Layout;
                 "SECRETS": u32 => abi::Factors, Layout;

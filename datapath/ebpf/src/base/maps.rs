@@ -17,7 +17,7 @@ use datapath_common::observe::{BlockedName, Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
 use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRule};
 use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
-use datapath_common::vlan::{Vlan, VlanExit, VlanKey};
+use datapath_common::vlan::{HostMacKey, Vlan, VlanExit, VlanKey};
 use datapath_common::{
     Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
     Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, GroupList, GroupsKey, Hop, IndexedRule,
@@ -254,6 +254,9 @@ pub static RETURN_NODES: Resizable<LruHashMap<ConnectionKey, u32>> = Resizable(L
 /// Neighbours on external segments. The key has an interface in place of a VNI.
 #[map]
 pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entries(4096, 0);
+/// The learned MAC addresses of devices on top of a VLAN's interface.
+#[map]
+pub static HOST_MACS: LruHashMap<HostMacKey, u32> = LruHashMap::with_max_entries(4096, 0);
 /// Replies to readiness probes.
 #[map]
 pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entries(4096, 0);

@@ -7,12 +7,12 @@ use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_clone_redirect;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use datapath_common::vlan::Vlan;
+use datapath_common::vlan::{HostMacKey, Vlan};
 use datapath_common::{HERE, Reason, SLOT_FROM_PROVIDER, SLOT_PROVIDER, Station, StationKey};
 
 use super::{from_underlay, stub};
 use crate::base::headers::{ETHERNET, Ethernet, MacWords};
-use crate::base::maps::{SETTINGS, STATIONS, VLANS};
+use crate::base::maps::{HOST_MACS, SETTINGS, STATIONS, VLANS};
 use crate::base::owner::{group, mac_bytes, mac_words, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
@@ -23,7 +23,7 @@ use crate::parse::outer::Outer;
 use crate::pipeline::provider::outer_source;
 use crate::stage::group::{reserved, tagged};
 
-/// A local member. A copy of a multicast frame has its receiver as the traffic control index.
+/// A local member. A reflected frame, or a copy of a multicast frame, has its receiver as the traffic control index.
 const HOST: u32 = 0xfab3;
 const ENDPOINTS: u32 = 0xfab4;
 const VETH: u32 = 0xfab5;
@@ -36,15 +36,25 @@ pub fn receive(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     let members = entry::vlan(packet.vlan()).filter(|members| members.parent == 0)?;
     let frame = header(packet)?;
     let receiver = match packet.index() {
-        _ if !group(frame.destination) => member(members, frame.destination),
         receiver @ HOST..=VETH => receiver,
+        _ if !group(frame.destination) => {
+            let receiver = member(members, frame.destination);
+            if receiver == ENDPOINTS || receiver == VETH {
+                forget_host_mac(packet, frame.source);
+            }
+            receiver
+        }
         _ => {
+            forget_host_mac(packet, frame.source);
             // An endpoint's MAC address may have moved to a machine.
             let sender = member(members, frame.source);
             replicate(packet, members, if sender == ENDPOINTS { WIRE } else { sender });
             HOST
         }
     };
+    if packet.index() == receiver {
+        packet.set_index(0);
+    }
     if receiver != ENDPOINTS && receiver != VETH {
         return None;
     }
@@ -64,16 +74,23 @@ pub fn reflect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
     let members = unsafe { VLANS.get(packet.vlan()) }.filter(|members| members.parent == 0)?;
     let frame = header(packet).filter(|frame| !tagged(frame))?;
     if group(frame.destination) {
-        let sender = member(members, frame.source);
+        let sender = learn_sender(packet, members, frame.source);
         replicate(packet, members, sender);
         if sender == ENDPOINTS || sender == VETH {
             copy(packet, HOST);
         }
         return None;
     }
-    (member(members, frame.destination) != WIRE && !same(frame.destination, frame.source)).then(|| {
+    let receiver = match member(members, frame.destination) {
+        WIRE => HOST_MACS
+            .get_ptr(host_mac_key(packet, frame.destination))
+            .map(|_| HOST)?,
+        receiver => receiver,
+    };
+    (!same(frame.destination, frame.source)).then(|| {
+        learn_sender(packet, members, frame.source);
         packet.set_mark(0);
-        packet.set_index(0);
+        packet.set_index(receiver);
         kernel::receive(packet.ifindex())
     })
 }
@@ -134,6 +151,39 @@ fn member(members: &Vlan, mac: MacWords) -> u32 {
     match STATIONS.get_ptr(key).is_some_and(is_local) {
         true => ENDPOINTS,
         false => WIRE,
+    }
+}
+
+/// The member that sends a frame. An unknown address belongs to a device on top of the interface, such as a macvlan. That may be in
+/// any namespace, so only its frames reveal it.
+#[inline(always)]
+fn learn_sender(packet: &Packet, members: &Vlan, mac: MacWords) -> u32 {
+    let sender = member(members, mac);
+    if sender != WIRE {
+        return sender;
+    }
+    let key = host_mac_key(packet, mac);
+    if HOST_MACS.get_ptr(key).is_none() {
+        let _ = HOST_MACS.insert(key, 0, 0);
+    }
+    HOST
+}
+
+/// The address was seen on the wire, so it has left this host. The lookup spares most frames the map's lock.
+#[inline(always)]
+fn forget_host_mac(packet: &Packet, mac: MacWords) {
+    let key = host_mac_key(packet, mac);
+    if HOST_MACS.get_ptr(key).is_some() {
+        let _ = HOST_MACS.remove(key);
+    }
+}
+
+#[inline(always)]
+fn host_mac_key(packet: &Packet, mac: MacWords) -> HostMacKey {
+    HostMacKey {
+        ifindex: packet.ifindex(),
+        vlan: packet.vlan().vlan as u16,
+        mac: mac_bytes(mac),
     }
 }
 
