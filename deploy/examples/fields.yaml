@@ -268,6 +268,10 @@ spec:
   addresses: [10.0.0.200, 203.0.113.18]
   # Up to 8 addresses outside the domain's subnets, of which only these ports are taken. Needs `network` and cluster version 8.
   #intercept: [192.0.2.53]
+  # The clients that may connect. Needs cluster version 8, as do `extends`, `affinityTimeout`, `external`, `weight` and `topologyKeys`.
+  #sourceRanges: [10.0.0.0/24, 198.51.100.0/24]
+  # In place of `addresses`: another load balancer, to which this one adds its backends.
+  #extends: shop
   # The network of the internal addresses, if subnets overlap there. Needs cluster version 7.
   #network: front
   # A port may also have a `nodePort`, which hosts with a host port accept. That needs cluster version 7.
@@ -278,10 +282,16 @@ spec:
       matchLabels: { app: web }
     #addresses: [10.0.0.11]
     #draining: [web-1]
+    # Servers outside the domain.
+    #external: [198.51.100.7]
+    #weight: 1
+    # Labels of host ports, by which clients prefer near backends.
+    #topologyKeys: [zone]
     # Clients of internal addresses reach only the backends on their own host. Needs cluster version 7.
     #sameHost: true
   # none or clientAddress.
   #affinity: none
+  #affinityTimeout: 3h
   #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s }
 
 ---

@@ -140,16 +140,23 @@ class SameHostTenant(Tenant):
         self.local_backend = self.add_guest("local", self.client.host)
         self.add_guest("local", API_HOST)
         self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
+        self.to_outside = inner(BACK, 101)
 
     def objects(self):
         yield from super().objects()
         backends = dict(selector=selector("local"), sameHost=True)
         addresses = dict(addresses=self.internal, intercept=self.intercepted, network=NETWORKS[BACK])
         yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
+        clients = dict(sourceRanges=self.client.addresses, affinity="clientAddress", affinityTimeout="10s")
+        empty = dict(ports=served_ports(), backends=dict(selector=selector("none")))
+        yield "LoadBalancer", "remote", dict(addresses=self.to_outside, **clients, **empty)
+        servers = dict(external=self.outside.addresses, weight=2)
+        yield "LoadBalancer", "servers", dict(extends="remote", ports=served_ports(), backends=servers)
 
     def paths(self):
         paths = self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
         paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
+        paths += self.dual_stack("external-backend", self.client, self.to_outside, 0.1)
         return super().paths() + paths
 
 

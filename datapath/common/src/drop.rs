@@ -171,6 +171,8 @@ reasons! {
     NotEncrypted = 73, "not_encrypted";
     /// The interface of a provider network is missing, or `[providers]` does not name it.
     NoProvider = 74, "no_provider";
+    /// The client is not in the load balancer's `sourceRanges`.
+    SourceRange = 75, "source_range";
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ layouts! {
     }
 
     /// Value of `CHOICES`: the backend of an external connection or, for a key without a destination, a UDP socket's
-    /// SNAT port.
+    /// SNAT port. A key without a source port has a client's affinity.
     Choice {
         /// The backend.
         backend: Address,
@@ -123,10 +123,18 @@ layouts! {
         router_mac: [u8; 6],
         /// The backends' port.
         target_port: u16,
-        /// 1 to hash the client's address alone.
+        /// 0 for none, 1 to hash the client's address alone, or 1 plus the seconds for which a client keeps its backend.
         affinity: u32,
-        /// Zero.
+        /// `SERVICE_*`. Releases up to 0.3 leave it zero.
         zero: u32,
+    }
+
+    /// Key of `SERVICE_BACKENDS` and `SOURCE_RANGES`.
+    ServiceKey {
+        /// The key in `SERVICES`.
+        service: NatKey,
+        /// A backend, or a client.
+        address: Address,
     }
 
     /// Key of `POOLS`.
@@ -138,6 +146,17 @@ layouts! {
         chunk: u64,
     }
 }
+
+/// The bits with the number of a service's further pools. Each has an entry in `SERVICES`: see [`SHARD_SHIFT`].
+pub const SERVICE_SHARDS: u32 = 0xff;
+/// Only the clients in `SOURCE_RANGES` may connect.
+pub const SERVICE_RESTRICTED: u32 = 1 << 8;
+/// The backends are in `SERVICE_BACKENDS`.
+pub const SERVICE_LISTED: u32 = 1 << 9;
+/// The position of a further pool's index in `NatKey::number`.
+pub const SHARD_SHIFT: u32 = 24;
+/// In a value of `SERVICE_BACKENDS`, above the backend's port: it gets new connections.
+pub const BACKEND_ACTIVE: u32 = 1 << 16;
 
 /// The entry translates replies.
 pub const TRANSLATION_REPLY: u32 = 1;
@@ -200,6 +219,15 @@ pub const fn backend_id(address: [u32; 4]) -> u32 {
     Entropy::of(false, address, [0; 4], 0).hash()
 }
 
+impl Service {
+    /// Its `SERVICE_*`.
+    #[inline(always)]
+    #[must_use]
+    pub const fn options(&self) -> u32 {
+        self.zero
+    }
+}
+
 impl TcpMark {
     /// Whether a server that holds this FIN's connection in TIME-WAIT accepts the SYN (RFC 6191). The margins cover the
     /// FIN's payload and the segments after it.
@@ -227,4 +255,11 @@ impl HostShare {
 #[must_use]
 pub const fn maglev_slot(client: [u32; 4], port: u32) -> usize {
     Entropy::of(false, client, [0; 4], port as u64).hop(MAGLEV_SLOTS as u32) as usize
+}
+
+/// Which of a service's pools a client's address and port go to.
+#[inline(always)]
+#[must_use]
+pub const fn shard(client: [u32; 4], port: u32, shards: u32) -> u32 {
+    Entropy::of(false, client, [0; 4], port as u64).hop(MAGLEV_SLOTS as u32 * shards) / MAGLEV_SLOTS as u32
 }

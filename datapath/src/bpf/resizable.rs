@@ -70,6 +70,7 @@ impl Usage {
                 "POOLS",
                 "BACKENDS",
                 "SEARCH_HOSTS",
+                "SERVICE_BACKENDS",
             ],
             Self::ManyFlows => &["FLOWS", "MEGAFLOWS"],
             Self::ManySenders => &["LIMITS"],

@@ -108,6 +108,8 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         | Key::Service(_)
         | Key::Backend(_)
         | Key::SearchHost(_)
+        | Key::ServiceBackend(_)
+        | Key::SourceRange(_)
         | Key::HostShare(_)
         | Key::HostRoute(_)
         | Key::LearnedRoute(_) => {}

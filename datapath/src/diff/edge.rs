@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use datapath_common::nat::{BlockKey, NatKey};
+use datapath_common::nat::{BlockKey, NatKey, ServiceKey};
 use datapath_common::slot;
 
 use super::{never, removals, writes};
-use crate::table::registry::{Entry, Key, Operation, Tables};
+use crate::table::registry::{Entry, Key, Operation, Prefix, Tables};
 
 /// Orders additions before removals, and then invalidates the cached flows of `domains`.
 pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterator<Item = u32>) -> Vec<Operation> {
@@ -22,7 +22,8 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
             );)+
         };
     }
-    tables!(backends Backend, services Service, port_owners PortOwner, port_blocks PortBlock);
+    tables!(backends Backend, service_backends ServiceBackend, source_ranges SourceRange, services Service);
+    tables!(port_owners PortOwner, port_blocks PortBlock);
     tables!(search_hosts SearchHost, host_shares HostShare, learned_routes LearnedRoute);
     tables!(vlan_exits VlanExit, vlans Vlan);
     // Cached flows do not depend on the tables above.
@@ -51,6 +52,18 @@ impl Tables {
             search_hosts: domain_entries(&self.search_hosts, domain),
             ..Self::default()
         };
+        let service = |domain| ServiceKey {
+            service: NatKey { domain, ..NatKey::ZERO },
+            address: [0; 16],
+        };
+        let range = |domain| Prefix {
+            data: service(domain),
+            length: 0,
+        };
+        own.service_backends
+            .extend(self.service_backends.range(service(domain)..service(domain + 1)));
+        own.source_ranges
+            .extend(self.source_ranges.range(range(domain)..range(domain + 1)));
         own.gateways
             .extend(self.gateways.iter().filter(|(_, it)| it.domain == domain));
         own.externals

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use datapath_common::bgp::BGP_UPLINK;
 use datapath_common::gateway::{self as map, External};
-use datapath_common::nat::{BlockKey, NatKey, PortBlock, Service, backend_id};
+use datapath_common::nat::{BlockKey, NatKey, PortBlock, backend_id};
 use datapath_common::{Address, HERE, StationKey, ZONE_SHIFT};
 use ipnet::IpNet;
 use membership::id::NodeId;
@@ -13,16 +13,15 @@ use overlay::forwarding::edge::{Edge, EdgeEndpoint, Gateway};
 use overlay::forwarding::{Forwarding, Location, Route, Router};
 use overlay::name::NetworkName;
 use overlay::object::gateway::GatewayMode;
-use overlay::object::load_balancer::Affinity;
 
-use super::{NO_TUNNEL, Tunnels, flag, maglev, routes};
+use super::{NO_TUNNEL, Tunnels, flag, maglev, routes, services};
 use crate::sys::links::fnv1a;
 use crate::table::ids::DomainIds;
 use crate::table::registry::Tables;
 use crate::table::tables::address;
 
 /// The backends of each pool.
-pub(crate) type Pools = BTreeMap<u64, Vec<Address>>;
+pub(crate) type Pools = BTreeMap<u64, Vec<maglev::Member>>;
 
 /// A domain's gateways, floating IPs and load balancers, with this host's local IDs. They are cached, so that a health
 /// change can be applied without lowering the rest of the domain.
@@ -82,7 +81,7 @@ impl LocalEdge {
             }
         }
         self.search_hosts(&mut tables);
-        let pools = self.services(&mut tables);
+        let pools = services::lower(&self, &mut tables);
         LoweredEdge {
             local: self,
             tables,
@@ -248,42 +247,7 @@ impl LocalEdge {
         }
     }
 
-    fn services(&self, tables: &mut Tables) -> Pools {
-        let mut pools = Pools::new();
-        for (name, backends) in self.edge.health.backends(&self.edge) {
-            let balancer = &self.edge.balancers[name];
-            let affinity = (balancer.spec.affinity == Some(Affinity::ClientAddress)).into();
-            for frontend in &balancer.frontends {
-                let Some(&(_, router_mac)) = frontend.scope.first().and_then(|it| self.segments.get(it)) else {
-                    continue;
-                };
-                let addresses: Vec<_> = frontend.pool(&backends).into_iter().map(address).collect();
-                let pool = maglev::id(&addresses);
-                pools.insert(pool, addresses);
-                for port in balancer.spec.ports.iter() {
-                    let key = self.key(
-                        (port.protocol as u32) << 16 | u32::from(port.port.get()),
-                        address(frontend.address),
-                    );
-                    tables.services.insert(
-                        key,
-                        Service {
-                            pool,
-                            previous: 0,
-                            router_mac,
-                            target_port: port.target(),
-                            affinity,
-                            zero: 0,
-                        },
-                    );
-                }
-            }
-        }
-        pools.remove(&0);
-        pools
-    }
-
-    fn key(&self, number: u32, address: Address) -> NatKey {
+    pub(super) fn key(&self, number: u32, address: Address) -> NatKey {
         NatKey {
             domain: self.ids.domain,
             number,

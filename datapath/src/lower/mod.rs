@@ -15,6 +15,7 @@ pub(crate) mod routes;
 pub(crate) mod rule_index;
 pub(crate) mod rule_tables;
 mod rules;
+mod services;
 #[cfg(test)]
 pub(crate) mod sim;
 pub(crate) mod steps;

@@ -54,6 +54,10 @@ macro_rules! map_table {
                 port_owners PortOwner "PORT_OWNERS": abi::nat::NatKey => abi::StationKey;
                 /// Load balancers.
                 services Service "SERVICES": abi::nat::NatKey => abi::nat::Service;
+                /// Service and backend → port.
+                service_backends ServiceBackend "SERVICE_BACKENDS": abi::nat::ServiceKey => u32;
+                /// The clients that a service admits.
+                source_ranges SourceRange "SOURCE_RANGES": Prefix<abi::nat::ServiceKey> => u32;
                 /// Local addresses that gateway nodes may choose as backends.
                 backends Backend "BACKENDS": abi::nat::NatKey => abi::Address;
                 /// The hosts that a gateway node asks for a connection.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use membership::id::{Label, NodeId};
 use overlay::forwarding::ConditionReason;
-use overlay::forwarding::backends::{Backend, BackendState, Health};
+use overlay::forwarding::backends::{BackendState, Health};
 use overlay::forwarding::edge::NodeState;
+use overlay::forwarding::targets::Targets;
 use overlay::object::Kind;
 use tokio::time::Instant;
 
@@ -136,17 +137,17 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
 fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option<()> {
     let domain: Label = objects.first()?.domain.parse().ok()?;
     let view = context.views.read_without_policies(&domain)?;
-    let edge = overlay::compile::edge(&view, context.membership.id());
+    let mut edge = overlay::compile::edge(&view, context.membership.id());
     let unreachable = context
         .reconcile
         .directory
         .edge(&domain)
         .map(|it| it.health.unreachable.clone())
         .unwrap_or_default();
-    let backends = context
+    edge.health = context
         .membership
-        .read(|replica| Health::read(replica, &domain, &edge, unreachable))
-        .backends(&edge);
+        .read(|replica| Health::read(replica, &domain, &edge, unreachable));
+    let targets = Targets::new(&edge);
     for object in objects {
         if kind == Kind::LoadBalancer {
             let draining = object.spec["backends"]["draining"].as_array().into_iter().flatten();
@@ -160,12 +161,7 @@ fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option
                     &format!("backends.draining names {name}, which does not exist"),
                 );
             }
-            balancer(
-                &mut object.status,
-                backends
-                    .get(&object.name.parse::<Label>().ok()?)
-                    .map_or(&[], Vec::as_slice),
-            );
+            balancer(&mut object.status, &targets, &object.name.parse().ok()?);
         } else if let Some(endpoint) = object.spec["endpoint"].as_str()
             && !edge.members.contains_key(&endpoint.parse::<Label>().ok()?)
         {
@@ -179,13 +175,22 @@ fn from_replica(context: &Context, kind: Kind, objects: &mut [Object]) -> Option
     Some(())
 }
 
-fn balancer(status: &mut ObjectStatus, backends: &[Backend<'_>]) {
-    status.backends.extend(backends.iter().map(|it| BackendStatus {
-        endpoint: it.endpoint.to_string(),
-        address: it.address.to_string(),
-        state: it.state,
-    }));
-    match backends.iter().map(|it| it.state).min() {
+fn balancer(status: &mut ObjectStatus, targets: &Targets<'_>, name: &Label) {
+    for (spec, backends) in targets.parts(name) {
+        status.backends.extend(backends.iter().map(|backend| BackendStatus {
+            endpoint: backend.endpoint.to_string(),
+            address: backend.address.to_string(),
+            state: backend.state,
+        }));
+        status
+            .backends
+            .extend(spec.backends.external.iter().map(|address| BackendStatus {
+                endpoint: String::new(),
+                address: address.to_string(),
+                state: BackendState::Healthy,
+            }));
+    }
+    match status.backends.iter().map(|backend| backend.state).min() {
         Some(BackendState::Healthy) => {}
         None | Some(BackendState::Draining) => add(
             status,

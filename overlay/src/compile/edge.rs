@@ -16,6 +16,7 @@ use crate::object::policy::Selector;
 use crate::object::{FloatingIPSpec, Kind, LoadBalancerSpec};
 use crate::types::name::{EndpointName, Mac, NetworkName, RouterName};
 use crate::view::View;
+use crate::view::fact::Binding;
 
 pub(super) type Balancers = BTreeMap<Label, Balancer>;
 type FloatingIPs<'a> = BTreeMap<IpAddr, (&'a Label, &'a FloatingIPSpec)>;
@@ -174,6 +175,7 @@ fn frontend(
             network: None,
             scope: gateway.networks.clone(),
             only_host: None,
+            client_host: None,
         });
     }
     let has_it = |network| {
@@ -196,6 +198,7 @@ fn frontend(
         network: Some(network.clone()),
         scope,
         only_host: spec.backends.same_host.then_some(here),
+        client_host: Some(here),
     })
 }
 
@@ -259,6 +262,7 @@ impl<'a> Index<'a> {
             floating: BTreeMap::new(),
             blocks: Vec::new(),
             serves: self.serves(endpoint),
+            host_labels: (endpoint.attachment?.1.binding == Binding::Host).then(|| endpoint.labels.clone()),
         };
         let Some((gateway, Gateway { spec, .. })) = self.edge.gateway_of(endpoint.network) else {
             return Some(member.into());
@@ -300,9 +304,10 @@ impl<'a> Index<'a> {
                     .flatten()
                     .map(move |it| (*it, address))
             });
-        let usable = selected
-            .chain(listed)
-            .filter(|((_, it), address)| it.frontends.iter().any(|it| it.reaches(endpoint.network, *address)));
+        let usable = selected.chain(listed).filter(|((_, balancer), address)| {
+            let mut frontends = self.edge.frontends_of(balancer).iter();
+            frontends.any(|frontend| frontend.reaches(endpoint.network, *address))
+        });
         let mac = |address| {
             endpoint
                 .held

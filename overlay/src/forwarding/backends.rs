@@ -15,7 +15,7 @@ use crate::view::edge::Checks;
 use crate::view::fact::Content as _;
 
 /// Maximum number of backends per frontend.
-pub const BACKENDS_MAX: usize = 1024;
+pub const BACKENDS_MAX: usize = 8192;
 
 /// What is known of the backends' health.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Location;
 pub use crate::compat::forwarding_edge::*;
+use crate::object::kinds::endpoint::Labels;
 use crate::object::{GatewaySpec, LoadBalancerSpec};
 use crate::types::hash::Hash;
 use crate::types::name::{EndpointName, Mac, NetworkName, Vni};
@@ -99,6 +100,8 @@ pub struct Frontend {
     pub scope: BTreeSet<NetworkName>,
     /// The clients' host, if only its backends may be used.
     pub only_host: Option<NodeId>,
+    /// The clients' host; `None` if it is external.
+    pub client_host: Option<NodeId>,
 }
 
 /// An attached endpoint's NAT and load balancing state.
@@ -116,6 +119,8 @@ pub struct EdgeEndpoint {
     pub blocks: Vec<PortBlock>,
     /// The load balancers that the endpoint is a backend of, each with the backend's IP and MAC address.
     pub serves: Vec<(Label, IpAddr, Mac)>,
+    /// The labels of a host port.
+    pub host_labels: Option<Labels>,
 }
 
 /// A NAT entry, as transferred when its endpoint migrates. Tuples are as in [`super::TrackedConnection`].
@@ -164,6 +169,12 @@ impl Edge {
     /// The own addresses of all load balancers.
     pub fn frontends(&self) -> impl Iterator<Item = &Frontend> {
         self.balancers.values().flat_map(Balancer::own_frontends)
+    }
+
+    /// The frontends that a load balancer's backends serve.
+    pub(crate) fn frontends_of<'a>(&'a self, balancer: &'a Balancer) -> &'a [Frontend] {
+        let base = balancer.spec.extends.as_ref().and_then(|name| self.balancers.get(name));
+        &base.unwrap_or(balancer).frontends
     }
 
     /// The gateway nodes other than this host.

@@ -28,11 +28,11 @@ impl Content {
         match field {
             "address" | "addresses" | "snatAddresses" | "virtualAddresses" | "nextHops" | "via" | "dnsServers"
             | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" | "intercept"
-            | "gateways" | "dhcpServers" => Self::Address,
+            | "gateways" | "dhcpServers" | "external" => Self::Address,
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
-            | "allowedAddresses" => Self::Prefix,
+            | "allowedAddresses" | "sourceRanges" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
-            | "in" | "out" | "parent" => Self::Reference,
+            | "in" | "out" | "parent" | "extends" => Self::Reference,
             _ => Self::Other,
         }
     }

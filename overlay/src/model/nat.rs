@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use super::stage::owner::{NO_GROUPS, Owner, longest_match};
 use super::stage::policy::{self, End, MatchFields};
 use crate::forwarding::edge::Gateway;
+use crate::forwarding::targets::Targets;
 use crate::forwarding::{Direction, FdbEntry, Forwarding, Route};
 use crate::object::gateway::GatewayMode;
 use crate::types::name::{DomainName, EndpointName};
@@ -69,10 +70,21 @@ pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Ou
         return vec![Err("gateway_source")];
     }
     match (backends(domain, sent), gateway) {
-        (Some(backends), _) if backends.is_empty() => vec![Err("no_backend")],
-        (Some(backends), _) => backends
+        (Some(Err(reason)), _) => vec![Err(reason)],
+        (Some(Ok(backends)), _) => backends
             .into_iter()
-            .map(|backend| deliver(domain, sent, backend))
+            .map(|destination| match gateway {
+                Some(gateway) if is_outside(destination.ip()) => outbound(
+                    domain,
+                    gateway,
+                    host,
+                    &Flow {
+                        destination,
+                        ..sent.clone()
+                    },
+                ),
+                _ => deliver(domain, sent, destination),
+            })
             .collect(),
         (None, Some(gateway)) if sent.party.is_none() => vec![inbound(domain, gateway, sent)],
         (None, Some(gateway)) if is_outside(to) => vec![outbound(domain, gateway, host, sent)],
@@ -81,7 +93,7 @@ pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Ou
 }
 
 /// The backends, if the packet is addressed to a load balancer.
-fn backends(domain: &Forwarding, sent: &Flow) -> Option<Vec<SocketAddr>> {
+fn backends(domain: &Forwarding, sent: &Flow) -> Option<Result<Vec<SocketAddr>, Dropped>> {
     domain.edge.balancers.iter().find_map(|(name, it)| {
         let frontend = it.frontends.iter().find(|it| it.address == sent.destination.ip())?;
         let port = it
@@ -89,12 +101,11 @@ fn backends(domain: &Forwarding, sent: &Flow) -> Option<Vec<SocketAddr>> {
             .ports
             .iter()
             .find(|it| (it.protocol as u8, it.port.get()) == (sent.protocol, sent.destination.port()))?;
-        let pool = frontend.pool(&domain.edge.health.backends(&domain.edge)[name]);
-        Some(
-            pool.into_iter()
-                .map(|backend| (backend, port.target()).into())
-                .collect(),
-        )
+        Some(match Targets::new(&domain.edge).destinations(name, frontend, port) {
+            _ if !it.spec.admits(sent.source.ip()) => Err("source_range"),
+            backends if backends.is_empty() => Err("no_backend"),
+            backends => Ok(backends),
+        })
     })
 }
 

@@ -35,6 +35,8 @@ pub enum SpecError {
     /// An invalid health check interval.
     #[error("expected a duration from 200ms to 1h, not {0:?}")]
     Interval(String),
+    #[error("expected a duration from 1s to 24h, not {0:?}")]
+    AffinityTimeout(String),
     #[error("a network needs at least one subnet, unless it has `allocateAddresses: false`")]
     NoSubnet,
     /// Two subnets of the same network overlap.

@@ -13,6 +13,7 @@ use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{lan, object, router};
 
 use super::connections::Connections;
+use super::path::Path;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
 use super::web::{PORT, bind, curl, query, udp};
 use super::world::{Dual, HOSTS, REMOTE, World, assign, items};
@@ -24,6 +25,10 @@ pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("load_balancer_serves_inside_and_outside", serves),
         step("load_balancer_needs_no_router_and_has_a_name", without_router),
+        step(
+            "load_balancer_has_weights_affinity_source_ranges_and_external_backends",
+            options,
+        ),
         step("interception_takes_over_a_running_flow", intercepts),
         step(
             "a_port_is_not_reused_for_one_backend_through_another_address",
@@ -109,6 +114,51 @@ fn serves(world: &World) -> Result<()> {
             .connects()?;
         same_host(site)?;
         refuses_without_backends(site)?;
+    }
+    Ok(())
+}
+
+fn options(world: &World) -> Result<()> {
+    let site = Site::start(world, "options", "vxlan", &HOSTS)?;
+    let (client, service) = (&site.vms[2], SERVICE.addresses());
+    let only = |index: usize| format!("addresses: [{}]", items(NICS[index].addresses()));
+    let all_reach = |name: &str| {
+        eventually(format!("the clients reach {name}"), || {
+            for (from, to) in [(&world.remote, site.public()), (&client.netns, service)] {
+                for replies in [udp_replies(from, to)?, Connections::default().open(from, to, 80, 4)?] {
+                    replies.iter().try_for_each(|reply| contains(reply, &[name]))?;
+                }
+            }
+            Ok(())
+        })
+    };
+    let sticky = "affinity: clientAddress, affinityTimeout: 1h";
+    site.tenant
+        .apply(&[site.gateway("mode: nat"), site.balancer(&only(0), sticky)])?;
+    all_reach("/one")?;
+    let heavy = format!("extends: web, ports: [{PORT}], backends: {{{}, weight: 256}}", only(1));
+    site.tenant.apply(&[object("LoadBalancer", "heavy", &heavy)])?;
+    site.shows("describe loadbalancer web", &["10.1.0.11", "10.2.0.12"])?;
+    all_reach("/one")?;
+    site.tenant
+        .apply(&[site.balancer(&format!("{}, draining: [one]", only(0)), sticky)])?;
+    all_reach("/two")?;
+    ensure!(site.ctl("fab1", "delete loadbalancer web").is_err());
+    site.ctl("fab1", "delete loadbalancer web --cascade")?;
+
+    let ranges = format!("sourceRanges: [{}]", items(client.nic.addresses()));
+    site.tenant
+        .apply(&[site.balancer(&format!("external: [{}]", items(REMOTE)), &ranges)])?;
+    let path = Path {
+        destination: service,
+        ..site.outbound(client, site.snat())
+    };
+    path.connects()?;
+    let mut connections = Connections::default();
+    connections.over(&path, 4)?;
+    connections.survive(|| site.tenant.apply(&[site.balancer(&only(0), &ranges)]))?;
+    for (from, to) in [(&world.remote, site.public()), (&site.vms[1].netns, service)] {
+        site.drops("source_range", || Ok(udp(from, (to[0], PORT))?.send(b"?")?))?;
     }
     Ok(())
 }

@@ -10,8 +10,8 @@ use datapath_common::abi::Context;
 use datapath_common::bgp::{BgpNode, LearnedRoute};
 use datapath_common::gateway::{External, Gateway, HostRoute, OnLink, ReadinessKey, Uplink};
 use datapath_common::nat::{
-    BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, StationChoice, TcpMark, TimeWaitKey,
-    Translation,
+    BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, ServiceKey, StationChoice, TcpMark,
+    TimeWaitKey, Translation,
 };
 use datapath_common::observe::{BlockedName, Sample, SampleKey};
 use datapath_common::probe::{PROBES_MAX, Probed};
@@ -135,6 +135,13 @@ pub static PORT_OWNERS: Resizable<HashMap<NatKey, StationKey>> =
 #[map]
 pub static SERVICES: Resizable<HashMap<NatKey, Service>> =
     Resizable(HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC));
+/// The backends of those with an affinity timeout or several target ports.
+#[map]
+pub static SERVICE_BACKENDS: Resizable<HashMap<ServiceKey, u32>> =
+    Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));
+/// The clients that they admit.
+#[map]
+pub static SOURCE_RANGES: LpmTrie<ServiceKey, u32> = LpmTrie::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 /// Their Maglev tables and backends.
 #[map]
 pub static POOLS: Resizable<HashMap<PoolKey, Chunk>> = Resizable(HashMap::with_max_entries(524_288, BPF_F_NO_PREALLOC));

@@ -1,6 +1,6 @@
 //! The part of the packet context that translation uses.
 
-use datapath_common::nat::{BlockKey, Choice, NatKey, StationChoice, TcpMark, TimeWaitKey, Translation};
+use datapath_common::nat::{BlockKey, Choice, NatKey, ServiceKey, StationChoice, TcpMark, TimeWaitKey, Translation};
 use datapath_common::{ConnectionKey, FlowKey, NeighbourKey};
 
 use super::words::copy;
@@ -42,6 +42,7 @@ pub struct Nat {
     /// Map keys and values, kept here to save stack.
     pub key: ConnectionKey,
     pub table_key: NatKey,
+    pub service_key: ServiceLookup,
     pub choice: Choice,
     pub station_choice: StationChoice,
     pub neighbour: NeighbourKey,
@@ -49,6 +50,13 @@ pub struct Nat {
     /// The numbers of this TCP segment, and its options.
     pub mark: TcpMark,
     pub options: [u8; 64],
+}
+
+/// A key of `SOURCE_RANGES`, whose end is one of `SERVICE_BACKENDS`.
+#[repr(C)]
+pub struct ServiceLookup {
+    pub prefix_length: u32,
+    pub key: ServiceKey,
 }
 
 /// The search for a free source port.

@@ -47,6 +47,7 @@ pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
 
 #[inline(always)]
 fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
+    balance::admit(walk, service)?;
     if let Err(reason) = balance::choose(walk, service) {
         if stale::is_midstream(walk) {
             return Err(stale::end(walk));
@@ -55,7 +56,7 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
         answer::refuse(walk);
         return Err(reason);
     }
-    set_target_port(walk, service);
+    balance::set_target_port(walk, service);
     // A backend would answer its own address without sending the reply.
     if owner::has(
         walk.source_vni,
@@ -66,11 +67,6 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
         copy(&mut walk.nat.leaves.source, &walk.nat.subject.destination);
     }
     ports::keep_source(walk, TRANSLATION_SERVICE)
-}
-
-#[inline(always)]
-pub fn set_target_port(walk: &mut Walk, service: &Service) {
-    walk.nat.leaves.ports = walk.nat.subject.ports & !0xffff | u32::from(service.target_port);
 }
 
 /// Fills in `Nat::subject`, and `Nat::leaves` from the connection's translation if it has one.

@@ -3,7 +3,9 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::{State, TFTP_PORT, elapsed};
-use datapath_common::nat::{TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_TFTP, Translation};
+use datapath_common::nat::{
+    TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP, Translation,
+};
 use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_TRANSLATIONS};
 
 use crate::base::entry;
@@ -170,6 +172,9 @@ pub fn retire(walk: &mut Walk) {
 pub fn reserve(walk: &mut Walk) -> bool {
     let crowded = is_crowded(walk);
     let nat = &mut walk.nat;
+    if nat.outbound && !equal(&nat.subject.destination, &nat.leaves.destination) {
+        nat.search.flags |= TRANSLATION_SERVICE;
+    }
     let (entry, opposite) = (&mut nat.entry, &mut nat.opposite);
     (entry.domain, entry.vni, entry.created) = (walk.owner.domain, walk.source_vni, walk.now);
     (opposite.domain, opposite.vni, opposite.created) = (entry.domain, entry.vni, entry.created);

@@ -199,6 +199,7 @@ fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
     }
     let service = balance::service(walk).ok_or(Reason::NoTranslation)?;
     if is_direct(walk) {
+        balance::admit(walk, service)?;
         search::forget_backend(walk);
         balance::choose_sticky(walk, service).inspect_err(|_| answer::refuse(walk))?;
     } else if frame_kind(walk) == FRAME_DIRECT {
@@ -209,7 +210,7 @@ fn to_backend(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> {
     }
     locate(walk, segment)?;
     walk.nat.search.flags = TRANSLATION_SERVICE;
-    dnat::set_target_port(walk, service);
+    balance::set_target_port(walk, service);
     (walk.flow.endpoint == 0 || dnat::may_open(walk))
         .then_some(())
         .ok_or(Reason::NoTranslation)

@@ -5,10 +5,11 @@ use datapath_common::gateway::{
     GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_BARE, HOST_ROUTE_BY_RULE, HOST_ROUTE_MULTIPATH,
     HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
 };
+use datapath_common::nat::TRANSLATION_SERVICE;
 use datapath_common::{Address, HERE, Reason, slot};
 
 use super::transit::{self, external, host_route, is_node};
-use super::{bgp, dnat, ports, search, stale};
+use super::{bgp, dnat, entries, ports, search, stale};
 use crate::base::entry;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
@@ -27,6 +28,7 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
     let gateway = entry::gateway(walk.source_vni)
         .filter(|it| it.domain == walk.owner.domain)
         .ok_or(Reason::NoGateway)?;
+    release_service(walk);
     if gateway.flags & GATEWAY_HOST != 0 {
         return masquerade(walk, gateway);
     }
@@ -51,6 +53,16 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
                 walk.source_vni,
             ),
         ),
+    }
+}
+
+/// A new connection to a backend outside the domain needs its source translated too, which replaces the entries from `dnat`.
+#[inline(never)]
+fn release_service(walk: &mut Walk) {
+    if walk.nat.stateful && walk.nat.entry.flags == TRANSLATION_SERVICE && !is_routed(walk, &walk.nat.subject.source) {
+        entries::remove(&walk.nat.entry.opposite);
+        entries::remove(&walk.nat.subject);
+        walk.nat.stateful = false;
     }
 }
 

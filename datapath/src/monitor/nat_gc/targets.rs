@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External};
 use datapath_common::nat::{
-    NatKey, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
+    NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
     TRANSLATION_TFTP, Translation,
 };
 use datapath_common::{Address, ConnectionKey, StationKey};
@@ -40,11 +40,18 @@ pub(super) struct Targets {
     pub(super) remote: HashSet<ZonedAddress>,
     pub(super) workloads: HashMap<ZonedAddress, Workload>,
     stations: HashSet<StationKey>,
+    external_backends: HashSet<Address>,
 }
 
 impl Targets {
     pub(super) fn of(LoweredEdge { local, tables, pools }: &LoweredEdge) -> Self {
+        let external = local
+            .edge
+            .balancers
+            .values()
+            .flat_map(|balancer| balancer.spec.backends.external.iter());
         let mut targets = Self {
+            external_backends: external.copied().map(address).collect(),
             tables: Tables {
                 services: tables.services.clone(),
                 externals: tables.externals.clone(),
@@ -93,13 +100,16 @@ impl Targets {
             // The domain's last local endpoint was detached. Keep the translations for its next host to import.
             true
         } else if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
-            self.workloads.contains_key(&(zone, entry.opposite.source))
-        } else if is(TRANSLATION_SERVICE) {
+            self.exists((zone, entry.opposite.source))
+        } else if is(TRANSLATION_SERVICE) && !is(TRANSLATION_SNAT | TRANSLATION_FLOATING) {
             self.serve(key, entry.opposite.source)
-        } else if !is(TRANSLATION_INBOUND)
+        } else if is(TRANSLATION_SERVICE) && key.ip_protocol() != TCP && !self.serve(key, entry.opposite.source) {
+            // A server outside the domain that is no longer a backend keeps only its TCP connections.
+            false
+        } else if !is(TRANSLATION_INBOUND | TRANSLATION_SERVICE)
             && key.ip_protocol() != TCP
             && workload
-                .zip(self.service(key))
+                .zip(self.service(key, 0))
                 .is_some_and(|(client, service)| client.router_mac == service.router_mac)
         {
             // The flow is older than the load balancer that now has its destination.
@@ -122,19 +132,24 @@ impl Targets {
     /// Whether a load balancer's connection may keep its backend. For TCP the backend only has to exist; for other
     /// protocols it must still be in the pool.
     pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
-        self.service(tuple).is_some_and(|service| match tuple.ip_protocol() {
-            TCP => self.workloads.contains_key(&(tuple.zone(), backend)),
+        let mut services = (0..).map_while(|shard| self.service(tuple, shard));
+        services.any(|service| match tuple.ip_protocol() {
+            TCP => self.exists((tuple.zone(), backend)),
             _ => self
                 .pools
                 .get(&service.pool)
-                .is_some_and(|pool| pool.binary_search(&backend).is_ok()),
+                .is_some_and(|pool| pool.binary_search_by_key(&backend, |member| member.address).is_ok()),
         })
     }
 
-    fn service(&self, tuple: &ConnectionKey) -> Option<&Service> {
+    fn exists(&self, backend: ZonedAddress) -> bool {
+        self.workloads.contains_key(&backend) || self.external_backends.contains(&backend.1)
+    }
+
+    fn service(&self, tuple: &ConnectionKey, shard: u32) -> Option<&Service> {
         let key = NatKey {
             domain: tuple.domain,
-            number: tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
+            number: shard << SHARD_SHIFT | tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
             address: tuple.destination,
         };
         self.tables.services.get(&key)

@@ -45,6 +45,7 @@ const ELSEWHERE: [Row; 25] = [
     nat(Reason::PortsExhausted),
     nat(Reason::NoTranslation),
     nat(Reason::NoBackend),
+    nat(Reason::SourceRange),
     nat(Reason::GatewaySource),
     nat(Reason::GatewayDestination),
     (

@@ -31,7 +31,12 @@ pub enum DeleteError {
 /// A chain refers to its appliance ports and mirror targets, so it must go before them. It goes after all other
 /// endpoints and networks.
 #[derive(Debug)]
-pub struct DeletionOrder(BTreeSet<(Kind, Label)>);
+pub struct DeletionOrder {
+    /// The chains, and what they need.
+    postponed: BTreeSet<(Kind, Label)>,
+    /// The objects that others of their kind refer to.
+    parents: BTreeSet<(Kind, Label)>,
+}
 
 impl DeletionOrder {
     /// The order for these objects of one domain.
@@ -39,8 +44,10 @@ impl DeletionOrder {
         let mut objects = Vec::from_iter(objects);
         // References lead to earlier kinds, so one pass from the last kind finds all.
         objects.sort_by_key(|(_, spec)| Reverse(spec.kind()));
-        let mut postponed = BTreeSet::new();
+        let (mut postponed, mut parents) = (BTreeSet::new(), BTreeSet::new());
         for (name, spec) in objects {
+            let alike = spec.references().into_iter().filter(|(kind, _)| *kind == spec.kind());
+            parents.extend(alike.map(|(kind, name)| (kind, name.clone())));
             let object = (spec.kind(), name.clone());
             if spec.kind() == Kind::Chain || postponed.contains(&object) {
                 let needed = spec
@@ -50,16 +57,17 @@ impl DeletionOrder {
                 postponed.extend(needed.map(|(kind, name)| (kind, name.clone())).chain([object]));
             }
         }
-        Self(postponed)
+        Self { postponed, parents }
     }
 
     /// The sort key of an object.
     #[must_use]
     pub fn rank(&self, kind: Kind, name: &Label) -> (u8, u8) {
         let order = kind.info().deletion_order;
-        match self.0.contains(&(kind, name.clone())) {
+        let object = (kind, name.clone());
+        match self.postponed.contains(&object) {
             true => (Kind::Network.info().deletion_order, order),
-            false => (order, 0),
+            false => (order, self.parents.contains(&object).into()),
         }
     }
 
@@ -106,7 +114,7 @@ pub fn delete(
 /// The objects that need this one, directly or not, in deletion order.
 fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label)> {
     let mut gone = BTreeSet::from([(kind, name)]);
-    // References lead to earlier kinds, except from a subport to its parent, so one pass finds all.
+    // References lead to earlier kinds, except those of subports and `extends`, so one pass finds all.
     for later in Kind::ALL.into_iter().filter(|later| *later >= kind) {
         for other in if later == kind {
             Default::default()
@@ -121,6 +129,13 @@ fn dependants(contents: &Contents, kind: Kind, name: &Label) -> Vec<(Kind, Label
             };
             if kind == Kind::Domain || contents.get(later, other).is_some_and(needs) {
                 gone.insert((later, other));
+            }
+        }
+        if later == Kind::LoadBalancer {
+            for (extension, spec) in contents.balancers.iter() {
+                if spec.extends.as_ref().is_some_and(|base| gone.contains(&(later, base))) {
+                    gone.insert((later, extension));
+                }
             }
         }
         if later == Kind::Endpoint {

@@ -7,7 +7,7 @@ use membership::id::Label;
 use crate::admission::state::contents::Contents;
 use crate::object::{Kind, LoadBalancerSpec, Object};
 
-/// Those that are in `part`, or share an address or a node port with one of its objects, before or after the apply.
+/// Those that are in `part`, or extend or share an address or a node port with one of its objects, before or after the apply.
 /// `None` stands for all.
 pub(super) fn balancers<'a>(
     before: &Contents,
@@ -45,7 +45,11 @@ pub(super) fn balancers<'a>(
     let shares = |spec: &LoadBalancerSpec| {
         let mut used = spec.all_addresses().chain(spec.backends.addresses.iter().copied());
         let mut ports = spec.ports.iter().filter_map(|it| it.node_port);
-        used.any(|it| addresses.contains(&it)) || ports.any(|it| node_ports.contains(&it))
+        spec.extends
+            .as_ref()
+            .is_some_and(|base| given.contains(&(Kind::LoadBalancer, base)))
+            || used.any(|it| addresses.contains(&it))
+            || ports.any(|it| node_ports.contains(&it))
     };
     let affected = after
         .balancers

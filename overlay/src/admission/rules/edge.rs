@@ -7,23 +7,21 @@ use ipnet::IpNet;
 use membership::id::Label;
 
 use super::REFUSALS_MAX;
-use super::affected;
 use super::edge_fault::EdgeFault as Fault;
 use super::refusal::{Refusal, Rule};
+use super::{affected, balancer_fields};
 use crate::admission::state::contents::Contents;
 use crate::admission::state::externals::Externals;
 use crate::admission::state::holders::AssignedAddress;
 use crate::admission::state::lookup::Lookup;
 use crate::object::gateway::GatewayMode;
-use crate::object::load_balancer::{HealthCheckType, PortNumber, ServiceProtocol};
+use crate::object::load_balancer::{PortNumber, ServiceProtocol};
 use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
 use crate::types::name::DomainName;
 use crate::types::prefix::overlap;
 use crate::types::prefix_index::PrefixIndex;
 use crate::types::subnet::{Subnet, unusable_address};
 use crate::view::fact::Binding;
-
-const PATH_MAX: usize = 1024;
 
 /// The node addresses and gateways of the whole cluster, which external addresses must not overlap.
 pub(crate) struct Outside<'a> {
@@ -33,7 +31,7 @@ pub(crate) struct Outside<'a> {
 }
 
 /// The error is a field's path and its fault.
-type Checked = Result<(), (&'static str, Fault)>;
+pub(super) type Checked = Result<(), (&'static str, Fault)>;
 
 pub(crate) fn check(
     domain: &DomainName,
@@ -329,7 +327,22 @@ impl<'a> Rules<'a> {
     }
 
     fn balancer(&mut self, name: &'a Label, spec: &LoadBalancerSpec) -> Checked {
-        balancer_fields(spec)?;
+        balancer_fields::check(spec)?;
+        let base = match &spec.extends {
+            Some(other) => {
+                let base = self.contents.balancers.get(other);
+                let base = base.ok_or_else(|| ("spec.extends", Fault::Missing(Kind::LoadBalancer, other.clone())))?;
+                balancer_fields::check_extension(spec, base)?;
+                base
+            }
+            None => spec,
+        };
+        let has_family = |backend: &IpAddr| base.all_addresses().any(|own| own.is_ipv4() == backend.is_ipv4());
+        require(
+            spec.backends.external.iter().all(has_family),
+            "spec.backends.external",
+            Fault::Field("the load balancer has no address of that family"),
+        )?;
         if let Some(network) = spec
             .network
             .as_ref()
@@ -341,11 +354,17 @@ impl<'a> Rules<'a> {
             self.frontend_address(spec, address)
                 .map_err(|fault| ("spec.addresses", fault))?;
         }
-        for &address in spec.intercept.iter() {
+        let intercepted = spec.intercept.iter().map(|address| ("spec.intercept", address));
+        let external = spec
+            .backends
+            .external
+            .iter()
+            .map(|address| ("spec.backends.external", address));
+        for (path, &address) in intercepted.chain(external) {
             let is_own =
                 self.lookup.subnets(address).next().is_some() || self.pools.overlapping(address).next().is_some();
             let fault = Fault::Field("it takes unicast addresses outside the domain's subnets and pools");
-            require(!is_own && unusable_address(address).is_none(), "spec.intercept", fault)?;
+            require(!is_own && unusable_address(address).is_none(), path, fault)?;
         }
         for address in spec.all_addresses() {
             for port in spec.ports.iter() {
@@ -364,7 +383,7 @@ impl<'a> Rules<'a> {
             }
         }
         let usable = |backend: &IpAddr| {
-            spec.all_addresses().any(|it| it.is_ipv4() == backend.is_ipv4())
+            has_family(backend)
                 && (self.lookup.subnets(*backend).next().is_some() || self.free(*backend, None).is_err())
         };
         spec.backends
@@ -490,47 +509,6 @@ fn gateway_fields(spec: &GatewaySpec) -> Checked {
     )
 }
 
-fn balancer_fields(spec: &LoadBalancerSpec) -> Checked {
-    require(
-        spec.all_addresses().next().is_some(),
-        "spec.addresses",
-        Fault::Field("at least one is required"),
-    )?;
-    require(
-        spec.intercept.is_empty() || spec.network.is_some(),
-        "spec.network",
-        Fault::Field("`intercept` requires it"),
-    )?;
-    require(
-        !spec.ports.is_empty(),
-        "spec.ports",
-        Fault::Field("at least one is required"),
-    )?;
-    require(
-        spec.backends.selector.is_some() || !spec.backends.addresses.is_empty(),
-        "spec.backends",
-        Fault::Field("a selector or addresses are required"),
-    )?;
-    let Some(check) = &spec.health_check else { return Ok(()) };
-    require(
-        spec.health_port().is_some(),
-        "spec.healthCheck.port",
-        Fault::Field("checks use TCP, so it is required if all ports are UDP"),
-    )?;
-    let Some(path) = &check.path else { return Ok(()) };
-    require(
-        check.kind == HealthCheckType::Http,
-        "spec.healthCheck.path",
-        Fault::Field("only the type http has a path"),
-    )?;
-    let valid = path.starts_with('/') && path.len() <= PATH_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
-    require(
-        valid,
-        "spec.healthCheck.path",
-        Fault::Field("it must start with '/' and have at most 1024 ASCII characters, without spaces"),
-    )
-}
-
-fn require(holds: bool, path: &'static str, fault: Fault) -> Checked {
+pub(super) fn require(holds: bool, path: &'static str, fault: Fault) -> Checked {
     holds.then_some(()).ok_or((path, fault))
 }

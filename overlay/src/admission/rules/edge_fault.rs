@@ -47,6 +47,8 @@ pub enum EdgeFault {
     Reserved(IpAddr, Unusable),
     #[error("{0} is in no subnet of the domain and in no gateway's addressPool")]
     NoSubnetOrPool(IpAddr),
-    #[error("{0} must be inside the domain, and of a family of the load balancer's addresses")]
+    #[error(
+        "{0} must be inside the domain (or else under `external`), and of a family of the load balancer's addresses"
+    )]
     Backend(IpAddr),
 }

@@ -3,6 +3,7 @@
 
 mod addressing;
 mod affected;
+mod balancer_fields;
 pub(super) mod chains;
 pub(super) mod edge;
 pub(super) mod edge_fault;

@@ -76,6 +76,14 @@ LoadBalancer red x WEB, intercept: [198.51.100.1] | spec.network: `intercept` re
 LoadBalancer red x WEB, network: lan, intercept: [10.0.0.9] | outside the domain's subnets and pools
 LoadBalancer red x WEB, network: lan, intercept: [203.0.113.20] | outside the domain's subnets and pools
 LoadBalancer red x WEB, network: lan, intercept: [127.0.0.1] | unicast addresses
+LoadBalancer red x WEB, extends: absent | there is no LoadBalancer absent
+LoadBalancer red x WEB, extends: x | a load balancer that has addresses
+LoadBalancer red x WEB, extends: udp | each must be a port of
+LoadBalancer red x WEB, extends: lb, sourceRanges: [192.0.2.1] | spec.sourceRanges: set it on
+LoadBalancer red x WEB, addresses: [10.0.0.9], affinityTimeout: 1h | requires `affinity: clientAddress`
+LoadBalancer red x extends: lb, ports: [80], backends: {external: [10.0.0.5]} | outside the domain's subnets and pools
+LoadBalancer red x extends: lb, ports: [80], backends: {external: ['2001:db8::1']} | no address of that family
+LoadBalancer red x extends: lb, ports: [80], backends: {external: [192.0.2.9]}, healthCheck: {type: tcp} | cannot be checked
 Endpoint red x network: lan, addresses: [10.0.0.100] | conflicts with LoadBalancer lb
 Network red x subnets: [203.0.113.0/24] | conflicts with Gateway out";
 

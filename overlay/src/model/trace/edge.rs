@@ -6,6 +6,7 @@ use membership::id::Label;
 
 use super::{Path, Stage, Tracer, Workload};
 use crate::forwarding::edge::Gateway;
+use crate::forwarding::targets::Targets;
 use crate::forwarding::{Direction, Location, Route};
 use crate::model::nat::{TUNNEL_PORTS, UDP, is_routed};
 use crate::model::stage::owner::longest_match;
@@ -34,20 +35,21 @@ impl Tracer {
                 .find(|it| (it.protocol as u8, it.port.get()) == (path.tuple.protocol, to.port()))?;
             let mut frontend = frontend.clone();
             frontend.only_host = frontend.only_host.and(client).map(|it| it.host);
-            Some((name, frontend, port.target()))
+            frontend.client_host = frontend.client_host.and(client).map(|client| client.host);
+            Some((name, frontend, port))
         });
         let Some((name, frontend, port)) = service else {
             return next(path);
         };
         let backends: Vec<SocketAddr> = match path.backend {
             Some(backend) => vec![backend],
-            None => frontend
-                .pool(&edge.health.backends(edge)[name])
-                .into_iter()
-                .map(|it| (it, port).into())
-                .collect(),
+            None => Targets::new(edge).destinations(name, &frontend, port),
         };
         let object = Some((Kind::LoadBalancer, name));
+        let source = path.tuple.source.ip();
+        if path.backend.is_none() && !edge.balancers[name].spec.admits(source) {
+            return path.dropped("source_range", object, format!("{source} is not in sourceRanges"));
+        }
         if backends.is_empty() {
             let place = frontend.only_host.map_or("", |_| " on the client's host");
             return path.dropped("no_backend", object, format!("no backend is attached{place}"));

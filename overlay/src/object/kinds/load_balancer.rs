@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::domain::Description;
+use super::labels::LabelKey;
 use super::policy::Selector;
 use crate::object::bounded::{Bounded, Ranged};
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
+use crate::types::prefix::Prefix;
 use crate::types::quantity;
 
 /// A TCP or UDP port.
@@ -30,6 +32,14 @@ pub struct LoadBalancerSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub intercept: Bounded<IpAddr, 8>,
+    /// Another load balancer, to which this one adds its backends. It then has no addresses of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub extends: Option<Label>,
+    /// The clients that may connect; all if unset.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub source_ranges: Bounded<Prefix, 256>,
     /// The network of the internal addresses. It is needed only if subnets overlap there, or with `intercept`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -42,6 +52,10 @@ pub struct LoadBalancerSpec {
     /// Session affinity: the fields used to select a backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
+    /// With `clientAddress`: how long after its last new connection a client keeps its backend, even if others join.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub affinity_timeout: Option<AffinityTimeout>,
     /// How backends are checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_check: Option<HealthCheck>,
@@ -86,6 +100,18 @@ pub struct Backends {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub addresses: Bounded<IpAddr, 1024>,
+    /// Servers outside the domain, which clients of the internal addresses reach through their router.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub external: Bounded<IpAddr, 1024>,
+    /// Each backend's share of new connections, relative to those that `extends` combines it with; 1 if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub weight: Option<Ranged<1, 256>>,
+    /// Labels of host ports. Internal clients use the backends on hosts that agree with theirs in the first possible label.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub topology_keys: Bounded<LabelKey, 4>,
     /// Endpoints that get no new connections.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
@@ -153,6 +179,11 @@ pub enum HealthCheckType {
 #[serde(try_from = "String", into = "String")]
 pub struct Interval(Duration);
 
+/// How long a client keeps its backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct AffinityTimeout(Duration);
+
 impl Definition for LoadBalancerSpec {
     const FIELDS: &[Field] = &[
         Field::new(1, "addresses"),
@@ -164,6 +195,9 @@ impl Definition for LoadBalancerSpec {
         Field::new(7, "owner").since(7),
         Field::new(8, "network").since(7),
         Field::new(9, "intercept").since(8),
+        Field::new(10, "extends").since(8),
+        Field::new(11, "sourceRanges").since(8),
+        Field::new(12, "affinityTimeout").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("ADDRESSES", Cell::ServiceAddresses),
@@ -172,7 +206,10 @@ impl Definition for LoadBalancerSpec {
     ];
 
     fn references(&self) -> Vec<(Kind, &Label)> {
-        Vec::from_iter(self.network.iter().map(|it| (Kind::Network, it)))
+        let network = self.network.iter().map(|name| (Kind::Network, name));
+        network
+            .chain(self.extends.iter().map(|name| (Kind::LoadBalancer, name)))
+            .collect()
     }
 }
 
@@ -185,6 +222,18 @@ impl LoadBalancerSpec {
     /// Whether its internal addresses may be in this network.
     pub(crate) fn may_use(&self, network: &Label) -> bool {
         self.network.as_ref().is_none_or(|it| it == network)
+    }
+
+    /// Whether `sourceRanges` lets this client connect.
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        self.source_ranges.is_empty() || self.source_ranges.iter().any(|range| range.contains(client))
+    }
+
+    /// Its port that clients know by the same protocol and number.
+    pub(crate) fn port_like(&self, other: &ServicePort) -> Option<&ServicePort> {
+        self.ports
+            .iter()
+            .find(|own| (own.protocol, own.port) == (other.protocol, other.port))
     }
 
     /// The port that health checks connect to.
@@ -231,5 +280,30 @@ impl TryFrom<String> for Interval {
 impl From<Interval> for String {
     fn from(interval: Interval) -> Self {
         humantime::format_duration(interval.0).to_string()
+    }
+}
+
+impl AffinityTimeout {
+    #[must_use]
+    pub fn seconds(self) -> u32 {
+        self.0.as_secs() as u32
+    }
+}
+
+impl TryFrom<String> for AffinityTimeout {
+    type Error = SpecError;
+
+    fn try_from(text: String) -> Result<Self, SpecError> {
+        let allowed = Duration::from_secs(1)..=Duration::from_secs(86_400);
+        quantity::duration(&text)
+            .filter(|duration| allowed.contains(duration))
+            .map(Self)
+            .ok_or(SpecError::AffinityTimeout(text))
+    }
+}
+
+impl From<AffinityTimeout> for String {
+    fn from(timeout: AffinityTimeout) -> Self {
+        humantime::format_duration(timeout.0).to_string()
     }
 }

@@ -22,6 +22,10 @@ pub(super) const INTERNAL: u8 = 100;
 /// A load balancer's port without backends, and one whose target port the policy denies.
 pub(super) const EMPTY: u16 = 82;
 pub(super) const DENIED: u16 = 23;
+/// A port with an affinity timeout, source ranges, and backends with their own port.
+pub(super) const EXTENDED: u16 = 83;
+/// Two ports that lead to the same server outside the domain.
+pub(super) const OUTSIDE: [u16; 2] = [84, 85];
 
 pub(super) fn external(domain: usize, last: u8) -> [IpAddr; 2] {
     [
@@ -129,6 +133,20 @@ fn objects(number: usize, mode: &str, plan: &Plan) -> Vec<String> {
         ),
         format!(
             "SecurityPolicy {{appliesTo: {{}}, ingress: [{{action: deny, protocol: tcp, ports: [{DENIED}]}}], egress: [{{action: deny, protocol: udp, ports: [{DENIED}]}}]}}"
+        ),
+        format!(
+            "LoadBalancer {{{service}, {}, backends: {{selector: {{}}}}, affinity: clientAddress, affinityTimeout: 1h, \
+             sourceRanges: [10.0.0.0/24, 198.51.100.0/24, 'fd00::/16']}}",
+            ports(&[(EXTENDED, 8081)])
+        ),
+        format!(
+            "LoadBalancer {{extends: o4, {}, backends: {{addresses: [{}], weight: 5}}}}",
+            ports(&[(EXTENDED, 8082)]),
+            list(addresses(plan.endpoints[4].network, plan.endpoints[4].last))
+        ),
+        format!(
+            "LoadBalancer {{{service}, {}, backends: {{external: [198.51.100.8, '2001:db8:ff::8']}}}}",
+            ports(&OUTSIDE.map(|port| (port, 5432)))
         ),
     ];
     for (last, endpoint) in FLOATING.into_iter().zip([1, 4]) {

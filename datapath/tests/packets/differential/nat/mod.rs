@@ -14,7 +14,7 @@ use datapath_common::{LIMIT_CHOICES, LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
 use overlay::model::nat::{Connections, Flow, outcomes};
 
 use self::cluster::Cluster;
-use self::domains::{DENIED, EMPTY, FLOATING, INTERNAL, SERVICE, SNAT, external};
+use self::domains::{DENIED, EMPTY, EXTENDED, FLOATING, INTERNAL, OUTSIDE, SERVICE, SNAT, external};
 use self::packets::{Shape, build, parse};
 use super::hosts::{B, tunnel_ends};
 use super::plan::addresses;
@@ -69,7 +69,8 @@ fn programs_translate_like_the_model() {
                 "no_backend",
                 "no_translation",
                 "policy",
-                "ports_exhausted"
+                "ports_exhausted",
+                "source_range"
             ]
         );
     }
@@ -259,7 +260,10 @@ fn random(rng: &mut Rng, cluster: &Cluster, domain: usize, mode: &str) -> Flow {
     let (index, inbound) = (rng.below(6), mode != "host" && rng.percent(35));
     let [own, other] = [index, (index + rng.between(1, 5)) % 6]
         .map(|it| addresses(plan.endpoints[it].network, plan.endpoints[it].last));
-    let (service, plain) = (&[80, 80, 8080, 24, EMPTY][..], &[0, 8080, 8080, DENIED, 4789][..]);
+    let (service, plain) = (
+        &[80, 80, 8080, 24, EMPTY, EXTENDED][..],
+        &[0, 8080, 8080, DENIED, 4789][..],
+    );
     let floating = external(
         domain,
         FLOATING[usize::from(index == 1 || index != 4 && rng.percent(50))],
@@ -271,6 +275,7 @@ fn random(rng: &mut Rng, cluster: &Cluster, domain: usize, mode: &str) -> Flow {
             (outside, plain),
             (other, plain),
             (addresses(0, INTERNAL), service),
+            (addresses(0, INTERNAL), &OUTSIDE[..]),
             (tunnel_ends(B), plain),
         ]),
         true if (mode, domain) == ("routed", 0) => targets.push((addresses(1, 13 + rng.below(3) as u8), plain)),

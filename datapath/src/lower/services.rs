@@ -1,0 +1,89 @@
+//! Lowers load balancers to services and pools.
+
+use datapath_common::nat::{
+    BACKEND_ACTIVE, NatKey, SERVICE_LISTED, SERVICE_RESTRICTED, SHARD_SHIFT, Service, ServiceKey,
+};
+use overlay::forwarding::targets::{Target, Targets};
+use overlay::object::LoadBalancerSpec;
+use overlay::object::load_balancer::{Affinity, AffinityTimeout, ServicePort};
+
+use super::edge::{LocalEdge, Pools};
+use super::flag;
+use super::maglev::{self, Member};
+use crate::table::registry::{Prefix, Tables};
+use crate::table::tables::{address, ip};
+
+pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
+    let (all, mut pools) = (Targets::new(&local.edge), Pools::new());
+    for (name, balancer) in &local.edge.balancers {
+        let spec = &balancer.spec;
+        let timeout = spec.affinity_timeout.map_or(0, AffinityTimeout::seconds);
+        for frontend in &balancer.frontends {
+            let Some(&(_, router_mac)) = frontend.scope.first().and_then(|network| local.segments.get(network)) else {
+                continue;
+            };
+            let targets = all.of(name, frontend);
+            let ids = add_pools(&targets, &mut pools);
+            for port in spec.ports.iter() {
+                let key = local.key(
+                    (port.protocol as u32) << 16 | u32::from(port.port.get()),
+                    address(frontend.address),
+                );
+                let is_listed = timeout != 0 || targets.iter().any(|target| target.port(port) != port.target());
+                if is_listed {
+                    list_backends(key, port, &targets, tables);
+                }
+                add_source_ranges(key, spec, tables);
+                for (shard, &pool) in (0..).zip(&ids) {
+                    let service = Service {
+                        pool,
+                        previous: 0,
+                        router_mac,
+                        target_port: port.target(),
+                        affinity: flag(spec.affinity == Some(Affinity::ClientAddress), 1 + timeout),
+                        zero: (ids.len() as u32 - 1)
+                            | flag(is_listed, SERVICE_LISTED)
+                            | flag(!spec.source_ranges.is_empty(), SERVICE_RESTRICTED),
+                    };
+                    let number = key.number | shard << SHARD_SHIFT;
+                    tables.services.insert(NatKey { number, ..key }, service);
+                }
+            }
+        }
+    }
+    pools.remove(&0);
+    pools
+}
+
+/// Returns the IDs, of which there is at least one.
+fn add_pools(targets: &[Target<'_>], pools: &mut Pools) -> Vec<u64> {
+    let members = targets.iter().filter(|target| target.is_active).map(|target| Member {
+        address: address(target.address),
+        weight: target.weight(),
+    });
+    let shards = maglev::split(members.collect());
+    let ids = Vec::from_iter(shards.iter().map(|members| maglev::id(members)));
+    pools.extend(ids.iter().copied().zip(shards));
+    ids
+}
+
+/// Inactive backends are listed too, because a gateway node may still choose one.
+fn list_backends(service: NatKey, port: &ServicePort, targets: &[Target<'_>], tables: &mut Tables) {
+    tables.service_backends.extend(targets.iter().map(|target| {
+        let address = address(target.address);
+        (
+            ServiceKey { service, address },
+            u32::from(target.port(port)) | flag(target.is_active, BACKEND_ACTIVE),
+        )
+    }));
+}
+
+fn add_source_ranges(service: NatKey, spec: &LoadBalancerSpec, tables: &mut Tables) {
+    let ranges = spec.source_ranges.iter().map(|range| range.net());
+    for range in ranges.filter(|range| range.addr().is_ipv4() == ip(service.address).is_ipv4()) {
+        let address = address(range.network());
+        let length = 8 * size_of::<ServiceKey>() as u32 - u32::from(range.max_prefix_len() - range.prefix_len());
+        let data = ServiceKey { service, address };
+        tables.source_ranges.insert(Prefix { data, length }, 0);
+    }
+}
