@@ -19,7 +19,7 @@ rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch] }
-  - { apiGroups: [""], resources: [services/status], verbs: [patch] }
+  - { apiGroups: [""], resources: [nodes/status, services/status], verbs: [patch] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

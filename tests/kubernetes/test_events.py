@@ -2,7 +2,7 @@
 
 import re
 
-from cluster import Case, cluster_ips, container, fab1, fab2, ip_blocks, manifest, office, poll, read, warnings
+from cluster import Case, cluster_ips, ip_blocks, office, poll, read, warnings
 from probes import probes
 
 import lab
@@ -38,12 +38,6 @@ class Events(Case):
             self.await_warning(service, field)
             self.assert_works(service)
 
-    def test_source_ranges_leave_the_service_internal(self):
-        service = self.service("ranges", type="LoadBalancer", loadBalancerSourceRanges=["203.0.113.2/32"])
-        self.await_warning(service, "loadBalancerSourceRanges")
-        self.assert_works(service)
-        self.assertEqual(read(service)["status"]["loadBalancer"], {})
-
     def test_exhausted_pool(self):
         services = [self.service(f"pool{number}", type="LoadBalancer") for number in range(17)]
         poll(lambda: any(is_warned(service, "pool") for service in services), lab.DEADLINE)
@@ -52,29 +46,6 @@ class Events(Case):
         ]
         self.assertCountEqual(addresses, set(addresses))
         self.assert_works(services[-1])
-
-    def test_backend_outside_the_domain(self):
-        service = self.service("foreign")
-        fields = dict(
-            addressType="IPv4", ports=[{"name": "tcp", "port": 80}], endpoints=[{"addresses": ["198.51.100.7"]}]
-        )
-        self.create(
-            manifest("EndpointSlice", self.namespace, "foreign", {"kubernetes.io/service-name": "foreign"}, **fields)
-        )
-        self.await_warning(service, "backends")
-        self.assert_works(service)
-
-    def test_too_many_backends(self):
-        service = self.service("huge", app=None)
-        endpoints = [{"addresses": [f"10.244.{100 + number // 100}.{100 + number % 100}"]} for number in range(1000)]
-        fields = dict(addressType="IPv4", ports=[{"name": "tcp", "port": 80}], endpoints=endpoints)
-        self.create(manifest("EndpointSlice", self.namespace, "huge", {"kubernetes.io/service-name": "huge"}, **fields))
-        self.await_warning(service, "backends")
-
-    def test_several_target_ports(self):
-        containers = [container(ports=[{"name": "http", "containerPort": port}]) for port in (8080, 8081)]
-        self.start(self.pod("mixed1", fab1, containers[0]), self.pod("mixed2", fab2, containers[1]))
-        self.await_warning(self.service("mixed", "mixed", ports=[{"port": 8000, "targetPort": "http"}]), "target")
 
     def test_named_port_towards_an_ip_block_allows_nothing(self):
         self.servers.listen(office, "tcp/80", "udp/80")

@@ -40,6 +40,12 @@ class Nodes(Case):
         before = (cluster.FOLDER / "sysctls").read_text()
         self.assertEqual(lab.run(None, "sysctl", *(line.split()[0] for line in before.splitlines())), before)
 
+    def test_condition_of_a_former_network_is_cleared(self):
+        condition = dict(type="NetworkUnavailable", status="True", reason="FormerNetwork")
+        patch = json.dumps(dict(status=dict(conditions=[condition])))
+        kubectl("patch", "node/fab2", "--subresource", "status", "-p", patch)
+        kubectl("wait", "node/fab2", "--for", "condition=NetworkUnavailable=false")
+
     def test_probes_and_exec_pass_a_deny_all_policy(self):
         self.policy("probed", ingress=[], egress=[])
         containers = [

@@ -12,6 +12,9 @@ use crate::domain::{Domain, ENDPOINT, Id, Stored};
 use crate::names::NODE_LABEL;
 use crate::pod::{Labels, Pod};
 
+/// A condition of a Node.
+pub(crate) const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+
 /// The name of a namespaced object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
@@ -60,6 +63,9 @@ pub(crate) struct Node {
     /// The name of its Fabric node.
     pub(crate) host: String,
     pub(crate) addresses: BTreeSet<IpAddr>,
+    pub(crate) zone: Option<String>,
+    /// A former network or a cloud controller has set the condition that keeps pods away.
+    pub(crate) is_network_unavailable: bool,
 }
 
 /// The Kubernetes objects, and the Fabric domain.
@@ -81,8 +87,8 @@ pub struct Cluster {
     /// The `externalIPs` that are served.
     pub(crate) external_ips: BTreeMap<Name, Vec<IpAddr>>,
     pub(crate) domain: Domain,
-    /// Fabric's cluster version is too old for load balancers that intercept addresses.
-    pub(crate) cannot_intercept: bool,
+    /// Fabric's cluster version is too old for load balancers with `intercept`, `extends` and other recent fields.
+    pub(crate) is_before_version_8: bool,
     /// The sources that must be rendered again.
     pub outdated: BTreeSet<Source>,
 }
@@ -255,10 +261,14 @@ fn node(node: &core::Node) -> Node {
     let addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
     let addresses = addresses.filter(|it| it.type_.ends_with("IP"));
     let host = node.annotations().get(NODE_LABEL).map(String::as_str);
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
         reference: reference(node),
         host: host.or(name.split('.').next()).unwrap_or_default().to_owned(),
         addresses: addresses.filter_map(|it| it.address.parse().ok()).collect(),
+        zone: node.labels().get("topology.kubernetes.io/zone").cloned(),
+        is_network_unavailable: conditions
+            .any(|condition| condition.type_ == NETWORK_UNAVAILABLE && condition.status == "True"),
     }
 }
 

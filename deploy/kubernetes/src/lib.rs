@@ -27,7 +27,12 @@ async fn connect(kubeconfig: Option<&Path>) -> anyhow::Result<kube::Client> {
                 KubeconfigError::ReadConfig(cause, _) => anyhow!("cannot read {}: {cause}", path.display()),
                 _ => anyhow!("{} is not a valid kubeconfig", path.display()),
             })?;
-            kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?
+            let mut clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
+            let names_proxy = clusters.any(|cluster| cluster.proxy_url.is_some());
+            let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+            // A container runtime passes the `HTTPS_PROXY` of its image pulls on to plugins.
+            config.proxy_url.take_if(|_| !names_proxy);
+            config
         }
         None => kube::Config::incluster().context("pass --kubeconfig")?,
     };

@@ -8,6 +8,7 @@ const RESERVED: &str = "kube.fabric/";
 pub(crate) const NAMESPACE_LABEL: &str = "kube.fabric/namespace";
 /// Also the annotation that names a Node's Fabric node.
 pub(crate) const NODE_LABEL: &str = "kube.fabric/node";
+pub(crate) const ZONE_LABEL: &str = "kube.fabric/zone";
 /// Marks a pod whose labels do not fit its endpoint.
 pub(crate) const ISOLATED_LABEL: &str = "kube.fabric/isolated";
 const LABEL_MAX: usize = 63;

@@ -5,30 +5,51 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
+use kube::ResourceExt as _;
 
 use crate::cluster::{Cluster, Name, Source};
 use crate::domain::LOAD_BALANCER;
 
 const CLASS: &str = "kube.fabric/gateway";
+const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// The Service's spec, if Fabric is responsible for its external addresses.
-pub(crate) fn balanced(service: &Service) -> Option<&ServiceSpec> {
+/// The Service's spec, if Fabric is responsible for its external addresses. Without a pool, those that name no class are left
+/// to another controller.
+pub(crate) fn balanced<'a>(cluster: &Cluster, service: &'a Service) -> Option<&'a ServiceSpec> {
     let spec = service.spec.as_ref()?;
-    let is_ours = spec.load_balancer_class.as_ref().is_none_or(|it| it == CLASS);
-    (spec.type_.as_deref() == Some("LoadBalancer") && is_ours).then_some(spec)
+    let is_ours = || match &spec.load_balancer_class {
+        Some(class) => class == CLASS,
+        None => !cluster.domain.pool().is_empty(),
+    };
+    (spec.type_.as_deref() == Some("LoadBalancer") && is_ours()).then_some(spec)
 }
 
-/// Whether only some clients may use the external addresses. Fabric cannot enforce that, so it assigns none.
-pub(crate) fn is_restricted(service: &Service) -> bool {
+/// The clients that may use the addresses in the status; empty for all. As in kube-proxy, a family without a range is open.
+pub(crate) fn source_ranges(service: &Service) -> Vec<IpNet> {
     let field = service
         .spec
         .iter()
-        .flat_map(|it| it.load_balancer_source_ranges.iter().flatten());
-    let annotations = service.metadata.annotations.as_ref();
-    let annotation = annotations.and_then(|it| it.get("service.beta.kubernetes.io/load-balancer-source-ranges"));
-    let ranges = Vec::from_iter(field.chain(annotation).flat_map(|it| it.split(',')).map(str::trim));
-    let is_open = |address: IpAddr| ranges.contains(&if address.is_ipv4() { "0.0.0.0/0" } else { "::/0" });
-    !ranges.is_empty() && !service.spec.iter().flat_map(cluster_ips).all(is_open)
+        .flat_map(|spec| spec.load_balancer_source_ranges.iter().flatten());
+    let annotation = service
+        .annotations()
+        .get(RANGES_ANNOTATION)
+        .filter(|_| field.clone().next().is_none());
+    let texts = field.chain(annotation).flat_map(|text| text.split(','));
+    let mut ranges = Vec::from_iter(texts.filter_map(|text| Some(text.trim().parse::<IpNet>().ok()?.trunc())));
+    let families = [IpNet::V4(Default::default()), IpNet::V6(Default::default())];
+    for all in families {
+        if !ranges.iter().any(|range| all.contains(range)) {
+            ranges.push(all);
+        }
+    }
+    if families.iter().all(|all| ranges.contains(all)) {
+        ranges.clear();
+    }
+    ranges
+}
+
+pub(crate) fn is_restricted(service: &Service) -> bool {
+    !source_ranges(service).is_empty()
 }
 
 pub(crate) fn cluster_ips(spec: &ServiceSpec) -> Vec<IpAddr> {
@@ -155,7 +176,8 @@ pub fn assign(cluster: &mut Cluster) {
 
 /// The Services that want addresses of the pool, oldest first, so that a new one displaces none.
 fn external_services(cluster: &Cluster) -> Vec<(&Name, &Service)> {
-    let is_external = |it: &Service| balanced(it).is_some() || it.spec.iter().flat_map(external_ips).next().is_some();
+    let is_external =
+        |it: &Service| balanced(cluster, it).is_some() || it.spec.iter().flat_map(external_ips).next().is_some();
     let mut services = Vec::from_iter(cluster.services.iter().filter(|(_, it)| is_external(it)));
     services.sort_by_key(|(_, it)| &it.metadata.creation_timestamp);
     services
@@ -164,7 +186,9 @@ fn external_services(cluster: &Cluster) -> Vec<(&Name, &Service)> {
 fn requests<'a>(cluster: &Cluster, services: &[(&'a Name, &'a Service)]) -> Vec<Request<'a>> {
     let mut requests = Vec::new();
     for &(name, service) in services {
-        let Some(spec) = balanced(service).filter(|_| !is_restricted(service)) else {
+        let Some(spec) =
+            balanced(cluster, service).filter(|_| !(cluster.is_before_version_8 && is_restricted(service)))
+        else {
             continue;
         };
         let current = cluster

@@ -86,7 +86,8 @@ protect_sysctls
 mount --make-rshared /
 hostname "$name"
 
-containerd --config "$dir/containerd.toml" &>"$dir/containerd.log" &
+# Many sites pull images through a proxy, which the CNI plugins inherit and must not use.
+HTTPS_PROXY=http://127.0.0.1:9 containerd --config "$dir/containerd.toml" &>"$dir/containerd.log" &
 ctr --connect-timeout 60s --namespace k8s.io images import "$kube/image.tar"
 kubelet --config "$dir/kubelet.yaml" --kubeconfig "$kube/kubelet-$name.conf" --node-ip "$addresses" --housekeeping-interval 5m &
 # As PID 1, this shell also reaps the containers' orphans.

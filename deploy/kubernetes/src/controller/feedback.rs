@@ -1,10 +1,10 @@
-//! Writes events and the status of Services to Kubernetes, in the background.
+//! Writes events and the status of Services and Nodes to Kubernetes, in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ObjectReference, Service};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
@@ -12,8 +12,9 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Name, Source};
+use crate::cluster::{Cluster, NETWORK_UNAVAILABLE, Name, Source};
 use crate::pool;
+use crate::render::node;
 
 /// Kubernetes deletes an event after an hour, so a lasting problem is reported again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
@@ -32,6 +33,8 @@ pub(super) enum Reason {
 enum Write {
     Event(Box<ObjectReference>, Reason, String),
     Addresses(Name, Vec<IpAddr>),
+    /// For the Node of this name.
+    NetworkAvailable(String),
 }
 
 /// The problems of one object that were reported last.
@@ -90,10 +93,23 @@ impl Feedback {
         self.reported.retain(|_, it| it.at.elapsed() < REPEAT_INTERVAL);
     }
 
+    /// Clears a Node's condition `NetworkUnavailable` once it has its host port.
+    pub(super) fn publish_network(&self, cluster: &Cluster, name: &str) {
+        let port = cluster.domain.get(&node::host_port(name));
+        if cluster.nodes.get(name).is_some_and(|node| node.is_network_unavailable)
+            && port.is_some_and(|port| port.status.attachment.is_some())
+        {
+            let _ = self.queue.try_send(Write::NetworkAvailable(name.to_owned()));
+        }
+    }
+
     /// Writes a Service's external addresses to its status, if they differ.
     pub(super) fn publish_addresses(&self, cluster: &Cluster, name: &Name) {
         let assigned = cluster.assigned.get(name).cloned().unwrap_or_default();
-        let service = cluster.services.get(name).filter(|it| pool::balanced(it).is_some());
+        let service = cluster
+            .services
+            .get(name)
+            .filter(|it| pool::balanced(cluster, it).is_some());
         if service.is_some_and(|it| pool::published(it) != assigned) {
             let _ = self.queue.try_send(Write::Addresses(name.clone(), assigned));
         }
@@ -112,6 +128,20 @@ async fn write(client: &kube::Client, recorder: &Recorder, write: Write) -> kube
                 secondary: None,
             };
             recorder.publish(&event, &reference).await
+        }
+        Write::NetworkAvailable(name) => {
+            let condition = json!({
+                "type": NETWORK_UNAVAILABLE,
+                "status": "False",
+                "reason": "FabricIsUp",
+                "message": "Fabric connects this node",
+            });
+            let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
+            let nodes = Api::<Node>::all(client.clone());
+            nodes
+                .patch_status(&name, &PatchParams::default(), &patch)
+                .await
+                .map(drop)
         }
         Write::Addresses(Name { namespace, name }, addresses) => {
             let ingress = Vec::from_iter(addresses.iter().map(|it| json!({"ip": it})));

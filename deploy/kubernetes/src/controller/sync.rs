@@ -79,8 +79,10 @@ impl Synchronizer {
         self.delete(|_| true).await?;
         for source in std::mem::take(&mut cluster.outdated).difference(&refused) {
             self.feedback.report(cluster, source, Reason::Refused, BTreeSet::new());
-            if let Source::Service(name) = source {
-                self.feedback.publish_addresses(cluster, name);
+            match source {
+                Source::Service(name) => self.feedback.publish_addresses(cluster, name),
+                Source::Node(name) => self.feedback.publish_network(cluster, name),
+                _ => {}
             }
         }
         Ok(())
@@ -110,7 +112,7 @@ impl Synchronizer {
         balancers
             .into_iter()
             .for_each(|(id, object)| cluster.apply(Change::Fabric(id, object)));
-        cluster.cannot_intercept = listing.cluster_version < host_ports::SINCE;
+        cluster.is_before_version_8 = listing.cluster_version < host_ports::SINCE;
         let urgent = std::mem::take(&mut cluster.outdated);
         cluster.outdate_all();
         self.backlog = &cluster.outdated - &urgent;

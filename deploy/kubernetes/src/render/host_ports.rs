@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use super::Rendered;
-use super::service::{PORTS_MAX, backend_list};
+use super::service::PORTS_MAX;
+use super::{Rendered, backends};
 use crate::cluster::Cluster;
 use crate::domain::{Id, LOAD_BALANCER};
 use crate::names;
@@ -20,7 +20,7 @@ pub(crate) const SINCE: u16 = 8;
 const ADDRESSES_MAX: usize = 8;
 
 pub(super) fn render(cluster: &Cluster, key: &str) -> Option<Rendered> {
-    let pod = cluster.pods.get(key).filter(|_| !cluster.cannot_intercept)?;
+    let pod = cluster.pods.get(key).filter(|_| !cluster.is_before_version_8)?;
     let (node, mut rendered) = (cluster.nodes.get(&pod.node)?, Rendered::default());
     let endpoints = cluster.domain.endpoints_of(key);
     let own = BTreeSet::from_iter(endpoints.flat_map(|it| it.status.addresses.iter().copied()));
@@ -35,12 +35,13 @@ pub(super) fn render(cluster: &Cluster, key: &str) -> Option<Rendered> {
             .flat_map(|addresses| ports.chunks(PORTS_MAX).map(move |ports| (addresses, ports)))
         {
             let has_family = |backend: &IpAddr| addresses.iter().any(|it| it.is_ipv4() == backend.is_ipv4());
+            let (field, backends) = backends::field(&own.iter().copied().filter(has_family).collect());
             let spec = json!({
                 "description": key,
                 "network": cluster.domain.network,
                 "intercept": addresses,
                 "ports": ports,
-                "backends": backend_list(&own.iter().copied().filter(has_family).collect()),
+                "backends": {field: backends},
             });
             rendered.add(id(pod, rendered.objects.len()), spec);
         }

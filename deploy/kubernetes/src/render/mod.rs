@@ -3,8 +3,9 @@
 //! Fabric takes the first rule that matches, whereas NetworkPolicies add up. All their allow rules therefore share one
 //! priority, above that of the rules that isolate the selected pods.
 
+mod backends;
 pub(crate) mod host_ports;
-mod node;
+pub(crate) mod node;
 pub(crate) mod policy;
 mod selector;
 mod service;
@@ -19,6 +20,8 @@ use self::selector::Selector;
 use crate::cluster::{Cluster, Source};
 use crate::domain::{Id, POLICY};
 use crate::names::{ISOLATED_LABEL, NODE_LABEL};
+
+type Problems = BTreeSet<String>;
 
 /// The priorities of the rendered policies. All are below Fabric's default, so an operator's policies come first.
 #[derive(Debug, Clone, Copy)]
@@ -99,6 +102,10 @@ impl<'a> Renderer<'a> {
             Source::HostPorts(key) => host_ports::render(self.cluster, key),
         };
         rendered.unwrap_or_default()
+    }
+
+    fn is_inside(&self, address: IpAddr) -> bool {
+        self.node_addresses.contains(&address) || self.subnets.iter().any(|subnet| subnet.contains(&address))
     }
 
     /// The pod's endpoints whose labels are outdated, or to which release 0.3 gave the pod's name as an alias.

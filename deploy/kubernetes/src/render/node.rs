@@ -9,7 +9,7 @@ use super::selector::Selector;
 use super::{Priority, Rendered};
 use crate::cluster::Cluster;
 use crate::domain::{ENDPOINT, Id, POLICY};
-use crate::names::{self, NODE_LABEL};
+use crate::names::{self, NODE_LABEL, ZONE_LABEL};
 
 /// All but Kubernetes' default range of node ports, through which an isolated pod could reach other pods.
 const HOST_PORTS: [&str; 2] = ["1-29999", "32768-65535"];
@@ -17,13 +17,16 @@ const HOST_PORTS: [&str; 2] = ["1-29999", "32768-65535"];
 pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     let (node, id, mut rendered) = (cluster.nodes.get(name)?, host_port(name), Rendered::default());
     let (description, label) = (format!("Node {}", names::label_value(name)), names::label_value(name));
-    let endpoint = json!({
+    let mut endpoint = json!({
         "description": description,
         "network": cluster.domain.network,
         "labels": {NODE_LABEL: label},
         "allowedAddresses": node.addresses,
         "binding": {"node": node.host, "host": true},
     });
+    if let Some(zone) = &node.zone {
+        endpoint["labels"][ZONE_LABEL] = json!(zone);
+    }
     rendered.add(id.clone(), endpoint);
 
     // Forwarded clients have the node's own address, so only that of the host port is admitted. In a family in which the
@@ -63,6 +66,6 @@ pub(super) fn addresses<'a>(cluster: &'a Cluster, name: &str) -> &'a [IpAddr] {
 }
 
 /// No namespace has a dot, so the hash differs from that of every NetworkPolicy.
-fn host_port(name: &str) -> Id {
+pub(crate) fn host_port(name: &str) -> Id {
     Id::new(ENDPOINT, names::object_name(".node", name).trim_start_matches('-'))
 }

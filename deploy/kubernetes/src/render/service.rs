@@ -1,82 +1,159 @@
-//! Renders a Service as one LoadBalancer for each set of ports that have the same backends.
+//! Renders a Service as one LoadBalancer for each set of ports that have the same backends. Source ranges apply only to
+//! the addresses in its status, so those then get load balancers of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::selector::Selector;
-use super::{Rendered, Renderer};
-use crate::cluster::Name;
+use super::backends::{self, Port};
+use super::{Problems, Rendered, Renderer};
+use crate::cluster::{Cluster, Name};
 use crate::domain::{Id, LOAD_BALANCER};
 use crate::{names, pool};
 
-/// Fabric's limits for one load balancer.
+/// Fabric's limit for one load balancer.
 pub(super) const PORTS_MAX: usize = 64;
-const BACKEND_BYTES_MAX: usize = 8 * 1024;
-/// A load balancer needs addresses or a selector, so one without backends selects a label that no endpoint has.
-const NO_BACKEND_LABEL: &str = "kube.fabric/no-backend";
-
-type Problems = BTreeSet<String>;
+/// Names another implementation of the Service.
+const PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 
 pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
-    let service = renderer.cluster.services.get(name)?;
-    let spec = service.spec.as_ref().filter(|it| !pool::cluster_ips(it).is_empty())?;
+    let cluster = renderer.cluster;
+    let service = cluster
+        .services
+        .get(name)
+        .filter(|service| !service.labels().contains_key(PROXY_LABEL))?;
+    let spec = service
+        .spec
+        .as_ref()
+        .filter(|spec| !pool::cluster_ips(spec).is_empty())?;
     let mut rendered = Rendered::default();
-    rendered.problems.extend(unsupported(service, spec));
+    rendered.problems.extend(unsupported(cluster, service, spec));
     let addresses = addresses(renderer, name, spec, &mut rendered.problems);
-    let slices = renderer.cluster.slices.get(name).into_iter().flat_map(BTreeMap::values);
-    let slices = Vec::from_iter(slices.filter(|it| addresses.iter().any(|address| it.address_type == family(address))));
-    let same_host = is_same_host(spec);
-    let mut groups = Vec::<(BTreeSet<IpAddr>, Vec<Value>)>::new();
-    for port in spec.ports.iter().flatten().filter(|it| !is_sctp(it)) {
-        let (target, backends) = backends(renderer, &slices, port, same_host, &mut rendered.problems);
-        let protocol = names::protocol(port.protocol.as_deref());
-        let mut port_spec = json!({"protocol": protocol, "port": port.port, "targetPort": target});
-        if let Some(node_port) = port.node_port {
-            port_spec["nodePort"] = node_port.into();
+    let ranges = pool::source_ranges(service);
+    let assigned = cluster.assigned.get(name).filter(|_| !ranges.is_empty());
+    let (restricted, open): (Vec<_>, Vec<_>) = addresses
+        .into_iter()
+        .partition(|address| assigned.is_some_and(|assigned| assigned.contains(address)));
+    for (addresses, is_restricted) in [(open, false), (restricted, true)] {
+        if addresses.is_empty() {
+            continue;
         }
-        match groups.iter_mut().find(|it| it.0 == backends && it.1.len() < PORTS_MAX) {
-            Some((_, ports)) => ports.push(port_spec),
-            None => groups.push((backends, vec![port_spec])),
-        }
-    }
-    let is_sticky = spec.session_affinity.as_deref() == Some("ClientIP");
-    for (position, (backends, ports)) in groups.into_iter().enumerate() {
-        let mut backends = backend_list(&backends);
-        if same_host {
-            backends["sameHost"] = true.into();
-        }
-        let balancer = json!({
-            "description": names::description("Service", &name.namespace, &name.name),
-            "addresses": addresses,
-            "ports": ports,
-            "backends": backends,
-            "affinity": if is_sticky { "clientAddress" } else { "none" },
-        });
-        let suffix = if position == 0 {
-            String::new()
-        } else {
-            format!("-{}", position + 1)
-        };
-        rendered.add(
-            Id::new(LOAD_BALANCER, names::object_name(&name.namespace, &name.name) + &suffix),
-            balancer,
+        let slices = cluster.slices.get(name).into_iter().flat_map(BTreeMap::values);
+        let slices = Vec::from_iter(
+            slices.filter(|slice| addresses.iter().any(|address| slice.address_type == family(address))),
         );
+        let mut settings = settings(cluster, spec, &slices);
+        settings["addresses"] = json!(addresses);
+        if is_restricted {
+            settings["sourceRanges"] = json!(ranges);
+        }
+        for (position, ports) in (1..).zip(port_sets(renderer, spec, &slices, &mut rendered.problems)) {
+            let suffix = match position {
+                _ if is_restricted => format!("-r{position}"),
+                1 => String::new(),
+                _ => format!("-{position}"),
+            };
+            add_balancers(renderer, name, &suffix, &settings, &ports, &mut rendered);
+        }
     }
     Some(rendered)
 }
 
-pub(super) fn backend_list(addresses: &BTreeSet<IpAddr>) -> Value {
-    match addresses.is_empty() {
-        true => json!({"selector": Selector::default().having(NO_BACKEND_LABEL)}),
-        false => json!({"addresses": addresses}),
+/// The fields that choose among the backends.
+fn settings(cluster: &Cluster, spec: &ServiceSpec, slices: &[&EndpointSlice]) -> Value {
+    let mut settings = json!({"affinity": "none"});
+    if spec.session_affinity.as_deref() == Some("ClientIP") {
+        settings["affinity"] = "clientAddress".into();
+        let config = spec
+            .session_affinity_config
+            .as_ref()
+            .filter(|_| !cluster.is_before_version_8);
+        if let Some(seconds) = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds) {
+            settings["affinityTimeout"] = format!("{seconds}s").into();
+        }
+    }
+    let keys = backends::topology_keys(slices);
+    if is_same_host(spec) {
+        settings["backends"]["sameHost"] = true.into();
+    } else if !keys.is_empty() && !cluster.is_before_version_8 {
+        settings["backends"]["topologyKeys"] = keys.into();
+    }
+    settings
+}
+
+fn port_sets<'a>(
+    renderer: &Renderer<'_>,
+    spec: &'a ServiceSpec,
+    slices: &[&EndpointSlice],
+    problems: &mut Problems,
+) -> Vec<Vec<Port<'a>>> {
+    let mut sets = Vec::<Vec<Port<'_>>>::new();
+    for port in spec.ports.iter().flatten().filter(|port| !is_sctp(port)) {
+        let port = Port::new(renderer, slices, port, is_same_host(spec), problems);
+        match sets
+            .iter_mut()
+            .find(|set| set.len() < PORTS_MAX && set[0].has_same_backends(&port))
+        {
+            Some(set) => set.push(port),
+            None => sets.push(vec![port]),
+        }
+    }
+    sets
+}
+
+/// Adds a load balancer with the first group of backends, and an extension for each other.
+fn add_balancers(
+    renderer: &Renderer<'_>,
+    service: &Name,
+    suffix: &str,
+    settings: &Value,
+    ports: &[Port<'_>],
+    rendered: &mut Rendered,
+) {
+    let base = names::object_name(&service.namespace, &service.name) + suffix;
+    for (position, group) in backends::groups(ports).into_iter().enumerate() {
+        let (name, mut balancer) = match position {
+            0 => (base.clone(), settings.clone()),
+            _ if renderer.cluster.is_before_version_8 => {
+                rendered
+                    .problems
+                    .insert("only some backends get traffic until Fabric has cluster version 8".into());
+                return;
+            }
+            _ => (format!("{base}-x{position}"), json!({"extends": base})),
+        };
+        let has_node_ports = position == 0 && settings["sourceRanges"].is_null();
+        let ports = ports
+            .iter()
+            .zip(&group.target_ports)
+            .map(|(Port { spec, .. }, target)| {
+                let protocol = names::protocol(spec.protocol.as_deref());
+                let mut port = json!({"protocol": protocol, "port": spec.port, "targetPort": target});
+                if let Some(node_port) = spec.node_port.filter(|_| has_node_ports) {
+                    port["nodePort"] = node_port.into();
+                }
+                port
+            });
+        balancer["ports"] = ports.collect();
+        balancer["description"] = names::description("Service", &service.namespace, &service.name).into();
+        let (inside, outside): (BTreeSet<_>, BTreeSet<_>) = group
+            .addresses
+            .into_iter()
+            .partition(|address| renderer.is_inside(*address));
+        let (field, value) = backends::field(&inside);
+        balancer["backends"][field] = value;
+        if !outside.is_empty() {
+            balancer["backends"]["external"] = json!(outside);
+        }
+        rendered.add(Id::new(LOAD_BALANCER, name), balancer);
     }
 }
 
-fn unsupported(service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = String> {
+fn unsupported(cluster: &Cluster, service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let checks = [
         (spec.ports.iter().flatten().any(is_sctp), "SCTP ports are not served"),
         (
@@ -88,8 +165,12 @@ fn unsupported(service: &Service, spec: &ServiceSpec) -> impl Iterator<Item = St
             "externalTrafficPolicy Local: clients keep their addresses at an external address, but not at a node port, and healthCheckNodePort is not served",
         ),
         (
-            pool::balanced(service).is_some() && pool::is_restricted(service),
-            "loadBalancerSourceRanges is not enforced, so no external address is assigned; use a NetworkPolicy with an ipBlock",
+            cluster.is_before_version_8 && pool::balanced(cluster, service).is_some() && pool::is_restricted(service),
+            "loadBalancerSourceRanges needs Fabric's cluster version 8, so no external address is assigned",
+        ),
+        (
+            pool::balanced(cluster, service).is_none() && !pool::published(service).is_empty(),
+            "nodes do not serve another controller's address; it must forward to the node ports",
         ),
     ];
     checks.into_iter().filter(|it| it.0).map(|it| it.1.to_owned())
@@ -143,86 +224,6 @@ fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems:
         }
     }
     addresses
-}
-
-/// A port's target port and backends.
-fn backends(
-    renderer: &Renderer<'_>,
-    slices: &[&EndpointSlice],
-    port: &ServicePort,
-    same_host: bool,
-    problems: &mut Problems,
-) -> (i32, BTreeSet<IpAddr>) {
-    let name = port.name.as_deref().unwrap_or_default();
-    let endpoints = slices.iter().filter_map(|slice| {
-        let own = slice
-            .ports
-            .iter()
-            .flatten()
-            .find(|it| it.name.as_deref().unwrap_or_default() == name)?;
-        let target = own.port?;
-        Some(
-            slice
-                .endpoints
-                .iter()
-                .filter_map(move |it| Some((target, it.addresses.first()?.parse().ok()?, it))),
-        )
-    });
-    let endpoints: Vec<(i32, IpAddr, &Endpoint)> = endpoints.flatten().collect();
-    // The backends among which one client chooses.
-    let pool_of = |address: &IpAddr, it: &Endpoint| (address.is_ipv4(), it.node_name.clone().filter(|_| same_host));
-    let ready_pools = BTreeSet::from_iter(
-        endpoints
-            .iter()
-            .filter(|it| is_ready(it.2))
-            .map(|it| pool_of(&it.1, it.2)),
-    );
-    let mut by_target = BTreeMap::<i32, BTreeSet<IpAddr>>::new();
-    for (target, address, endpoint) in &endpoints {
-        let backends = by_target.entry(*target).or_default();
-        if !renderer.node_addresses.contains(address) && !renderer.subnets.iter().any(|it| it.contains(address)) {
-            problems.insert(format!(
-                "backends that are neither nodes nor in the domain's subnets get no traffic: {address}"
-            ));
-        } else if is_ready(endpoint) || is_draining(endpoint) && !ready_pools.contains(&pool_of(address, endpoint)) {
-            backends.insert(*address);
-        }
-    }
-    if by_target.values().filter(|it| !it.is_empty()).count() > 1 {
-        problems.insert(format!(
-            "port {} has several target ports: only that of most backends is used",
-            port.port
-        ));
-    }
-    let largest = by_target.into_iter().max_by_key(|(_, it)| it.len());
-    let (target, backends) = largest.unwrap_or((port.port, BTreeSet::new()));
-    (target, truncate(backends, problems))
-}
-
-/// Keeps the same share of each family, if not all addresses fit.
-fn truncate(backends: BTreeSet<IpAddr>, problems: &mut Problems) -> BTreeSet<IpAddr> {
-    let bytes: usize = backends.iter().map(|it| it.to_string().len() + 2).sum();
-    if bytes <= BACKEND_BYTES_MAX {
-        return backends;
-    }
-    problems.insert("the Service has too many backends, and only some get traffic".into());
-    // Evenly spaced ones, so that their share of the bytes is about the same.
-    let is_kept = |position: usize| position * BACKEND_BYTES_MAX % bytes < BACKEND_BYTES_MAX;
-    backends
-        .into_iter()
-        .enumerate()
-        .filter_map(|(position, it)| is_kept(position).then_some(it))
-        .collect()
-}
-
-fn is_ready(endpoint: &Endpoint) -> bool {
-    endpoint.conditions.as_ref().is_none_or(|it| it.ready != Some(false))
-}
-
-/// A terminating backend that still serves gets new connections only while no other is ready.
-fn is_draining(endpoint: &Endpoint) -> bool {
-    let conditions = endpoint.conditions.as_ref();
-    conditions.is_some_and(|it| it.terminating == Some(true) && it.serving != Some(false))
 }
 
 fn is_sctp(port: &ServicePort) -> bool {

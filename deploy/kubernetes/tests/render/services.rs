@@ -248,36 +248,27 @@ fn services_share_an_address_and_the_older_keeps_a_port() {
 
 #[test]
 fn unsupported_settings_are_reported_and_the_rest_is_served() {
-    for (extra, backend, problem) in [
+    for (extra, problem) in [
         (
             "{ports: [{name: http, port: 80}, {name: s, port: 9, protocol: SCTP}]}",
-            "",
             "SCTP",
         ),
         (
             "{internalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
-            "",
             "internalTrafficPolicy",
         ),
         (
             "{externalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
-            "",
             "externalTrafficPolicy",
         ),
-        (
-            "{type: LoadBalancer, loadBalancerSourceRanges: [192.0.2.0/24]}",
-            "",
-            "loadBalancerSourceRanges",
-        ),
-        ("{externalIPs: [198.51.100.1]}", "", "not in the gateway's pool"),
-        ("{}", ", {addresses: [198.51.100.1]}", "neither nodes nor"),
+        ("{externalIPs: [198.51.100.1]}", "not in the gateway's pool"),
     ] {
         let mut site = site();
         site.set(&service("web", 1, extra));
         site.set(&slice(
             "a",
             "[{name: http, port: 8080}]",
-            &format!("[{{addresses: [10.244.0.11]}}{backend}]"),
+            "[{addresses: [10.244.0.11]}]",
         ));
         assert!(site.problems().contains(problem), "{extra}");
         let model = site.model();
@@ -291,22 +282,91 @@ fn unsupported_settings_are_reported_and_the_rest_is_served() {
 }
 
 #[test]
-fn a_service_with_too_many_backends_keeps_some_of_each_family() {
+fn a_large_service_has_all_its_backends() {
     let mut site = site();
     site.set(&service("web", 1, "{clusterIPs: [10.96.0.1, 'fd00:96::1']}"));
     for (name, prefix) in [("a", "10.244."), ("b", "fd00:244::1234:5678:")] {
         let separator = &prefix[prefix.len() - 1..];
         let endpoints =
-            (0..900).map(|it| format!("{{addresses: ['{prefix}{}{separator}{}']}}", 10 + it / 200, it % 200));
+            (0..5000).map(|it| format!("{{addresses: ['{prefix}{}{separator}{}']}}", 10 + it / 200, it % 200));
         let endpoints = format!("[{}]", Vec::from_iter(endpoints).join(", "));
         site.set(&slice(name, "[{name: http, port: 8080}]", &endpoints));
     }
-    assert!(site.problems().contains("too many backends"));
+    assert_eq!(site.problems(), "");
     site.model();
-    let balancer = site.objects.values().find(|it| it["kind"] == "LoadBalancer").unwrap();
-    let backends = items(&balancer["spec"]["backends"]["addresses"]);
-    let (ipv6, ipv4): (Vec<_>, Vec<_>) = backends.partition(|it| it.to_string().contains(':'));
-    assert!(ipv4.len() > 150 && ipv6.len() > 150, "{} {}", ipv4.len(), ipv6.len());
+    let backends = site
+        .objects
+        .values()
+        .flat_map(|object| items(&object["spec"]["backends"]["addresses"]));
+    assert_eq!(backends.count(), 10_000);
+}
+
+#[test]
+fn backends_may_have_their_own_port_and_lie_outside() {
+    let mut site = site();
+    site.set(&service("web", 1, "{}"));
+    site.set(&slice(
+        "a",
+        "[{name: http, port: 8080}]",
+        "[{addresses: [10.244.0.11]}]",
+    ));
+    site.set(&slice(
+        "b",
+        "[{name: http, port: 9090}]",
+        "[{addresses: [10.244.0.12]}, {addresses: [198.51.100.1]}]",
+    ));
+    assert_eq!(
+        site.model().servers(CLIENT, "10.96.0.1", "tcp/80"),
+        "10.244.0.11:8080 10.244.0.12:9090 198.51.100.1:9090"
+    );
+    assert_eq!(site.problems(), "");
+}
+
+#[test]
+fn source_ranges_guard_only_the_assigned_address() {
+    let mut site = site();
+    site.set(&service(
+        "web",
+        1,
+        "{type: LoadBalancer, loadBalancerSourceRanges: [' 192.0.2.77/26'], externalIPs: [203.0.113.18]}",
+    ));
+    site.set(&slice("a", "[{name: http, port: 80}]", "[{addresses: [10.244.0.11]}]"));
+    let model = site.model();
+    for (client, address, reason) in [
+        ("192.0.2.99", "203.0.113.17", None),
+        (OUTSIDE, "203.0.113.17", Some("source_range")),
+        (OUTSIDE, "203.0.113.18", None),
+        (CLIENT, "10.96.0.1", None),
+    ] {
+        assert_eq!(
+            model.paths(client, address, "tcp/80")[0].reason,
+            reason,
+            "{client} to {address}"
+        );
+    }
+}
+
+#[test]
+fn hints_keep_clients_on_their_node_while_it_has_a_backend() {
+    let mut site = site();
+    site.start(
+        &pod("x", "remote", "fab2", &json!({}), &json!([])),
+        &json!(["10.244.0.20"]),
+    );
+    site.set(&service("web", 1, "{}"));
+    for (near, expected) in [
+        ("hints: {forNodes: [{name: fab1}]}", "10.244.0.11:80"),
+        ("conditions: {ready: false}", "10.244.0.20:80"),
+        ("", "10.244.0.11:80 10.244.0.20:80"),
+    ] {
+        let far = "{addresses: [10.244.0.20], hints: {forNodes: [{name: fab2}]}}";
+        site.set(&slice(
+            "a",
+            "[{name: http, port: 80}]",
+            &format!("[{far}, {{addresses: [10.244.0.11], {near}}}]"),
+        ));
+        assert_eq!(site.model().servers(CLIENT, "10.96.0.1", "tcp/80"), expected);
+    }
 }
 
 #[test]
