@@ -83,7 +83,7 @@ impl HostInterfaces<'_> {
             return Ok(());
         };
         if let Some(link) = self.named(&owner.interface())
-            && veth::leads_to(netlink, link, &namespace, interface).await?
+            && veth::leads_to(netlink, link, &namespace, Some(interface)).await?
         {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use rtnetlink::packet_route::link::In6AddrGenMode;
 use rtnetlink::{AddressMessageBuilder, LinkUnspec};
 
 use crate::error::Error;
-use crate::sys::links::{addr_gen_mode, set_ipv6};
+use crate::sys::links::{addr_gen_mode, fnv1a, set_ipv6};
 use crate::sys::netlink::{InterfaceAddress, Netlink, OUR_PROTOCOL};
 use crate::sys::netns::Namespace;
 use crate::sys::offload;
@@ -35,6 +35,8 @@ pub(crate) struct GuestConfig {
     pub(crate) routes: Arc<BTreeSet<IpNet>>,
     /// The metric of `routes`.
     pub(crate) metric: Option<u32>,
+    /// Runtimes and chained plugins rename and reconfigure a container's interface, so each setting is applied only when it changes.
+    pub(crate) is_container: bool,
 }
 
 impl GuestConfig {
@@ -48,7 +50,30 @@ impl GuestConfig {
             default_route: !port.options.no_default_route,
             routes: port.options.routes.clone(),
             metric: None,
+            is_container: port.options.is_container,
         }
+    }
+
+    /// Hashes of the MAC address, the MTU, the addresses and the routes. A container's interface has those that were applied as its
+    /// alias, where they outlive the daemon.
+    fn fingerprints(&self) -> [String; 4] {
+        let addresses = String::from_iter(self.addresses.iter().map(|(ip, length)| format!("{ip}/{length} ")));
+        let targets = self
+            .gateways
+            .iter()
+            .copied()
+            .map(IpNet::from)
+            .chain(self.routes.iter().copied());
+        let targets = String::from_iter(targets.map(|prefix| format!("{prefix} ")));
+        // The kernel removes routes with an address.
+        let routes = format!("{addresses}{targets}{}", self.default_route);
+        [
+            &self.mac[..],
+            &self.mtu.to_be_bytes(),
+            addresses.as_bytes(),
+            routes.as_bytes(),
+        ]
+        .map(|bytes| format!("{:08x}", fnv1a(bytes) as u32))
     }
 }
 
@@ -65,11 +90,17 @@ pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfi
         return Ok(());
     };
     let change = |what: &str| format!("{what} of {} in the namespace", wanted.interface);
-    if link.mac != wanted.mac {
+    let fingerprints = wanted.is_container.then(|| wanted.fingerprints());
+    let [sets_mac, sets_mtu, sets_addresses, sets_routes] = match &fingerprints {
+        Some(all) => all.each_ref().map(|fingerprint| !link.alias.contains(fingerprint)),
+        None => [true; 4],
+    };
+    let brings_up = sets_addresses && !link.up;
+    if sets_mac && link.mac != wanted.mac {
         let message = LinkUnspec::new_with_index(inner).address(wanted.mac.to_vec()).build();
         netlink.change(message, change("set the MAC address")).await?;
     }
-    if link.mtu != wanted.mtu {
+    if sets_mtu && link.mtu != wanted.mtu {
         netlink
             .change(
                 LinkUnspec::new_with_index(inner).mtu(wanted.mtu).build(),
@@ -78,11 +109,13 @@ pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfi
             .await?;
     }
     offload::disable_sctp_gso(&link.name);
-    if !link.up && wanted.addresses.keys().any(IpAddr::is_ipv6) {
-        prepare_ipv6(netlink, inner, &wanted.interface).await?;
+    if brings_up && wanted.addresses.keys().any(IpAddr::is_ipv6) {
+        prepare_ipv6(netlink, inner, &link.name).await?;
     }
-    set_addresses(netlink, inner, wanted).await?;
-    if !link.up {
+    if sets_addresses {
+        set_addresses(netlink, inner, wanted).await?;
+    }
+    if brings_up {
         netlink
             .change(
                 LinkUnspec::new_with_index(inner).up().build(),
@@ -90,7 +123,13 @@ pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfi
             )
             .await?;
     }
-    set_routes(netlink, inner, wanted).await
+    if sets_routes && (link.up || brings_up) {
+        set_routes(netlink, inner, wanted).await?;
+    }
+    match fingerprints.map(|all| all.join(" ")) {
+        Some(alias) if alias != link.alias => netlink.set_alias(&link, &alias).await,
+        _ => Ok(()),
+    }
 }
 
 /// Enables IPv6 with an EUI-64 link-local address (RFC 4291 appendix A). DAD is turned off, because no other endpoint

@@ -215,7 +215,7 @@ impl PortSetup<'_> {
     ) -> Result<Ready, Waiting> {
         let name = owner.interface();
         let kept = match self.host.named(&name).cloned() {
-            Some(link) => self.reuse_veth(owner, &link, namespace, &inside.interface).await?,
+            Some(link) => self.reuse_veth(owner, &link, namespace, &inside).await?,
             None => None,
         };
         let link = match kept {
@@ -292,7 +292,7 @@ impl PortSetup<'_> {
         owner: Owner<'_>,
         link: &Link,
         namespace: &Namespace,
-        interface: &str,
+        inside: &GuestConfig,
     ) -> Result<Option<Link>, Waiting> {
         let ours = link.kind == Kind::Veth && (link.alias.is_empty() || link.alias == owner.alias());
         if !ours {
@@ -301,6 +301,7 @@ impl PortSetup<'_> {
                 link.name
             )));
         }
+        let interface = (!inside.is_container).then_some(&*inside.interface);
         if veth::leads_to(self.netlink, link, namespace, interface).await? {
             return Ok(Some(link.clone()));
         }

@@ -46,12 +46,12 @@ pub(crate) async fn delete(netlink: &Netlink, link: &Link) -> Result<(), Error> 
     Ok(())
 }
 
-/// Whether the other end of `link` is in the namespace under the wanted name.
+/// Whether the other end of `link` is in the namespace, under the wanted name if there is one.
 pub(crate) async fn leads_to(
     netlink: &Netlink,
     link: &Link,
     namespace: &Namespace,
-    interface: &str,
+    interface: Option<&str>,
 ) -> Result<bool, Error> {
     let (Some(inner), Some(number)) = link.peer else {
         return Ok(false);
@@ -63,5 +63,5 @@ pub(crate) async fn leads_to(
     let found = namespace
         .run(async move |netlink: &Netlink| netlink.link(inner).await)
         .await?;
-    Ok(found.is_some_and(|found| found.name == interface))
+    Ok(found.is_some_and(|found| interface.is_none_or(|name| found.name == name)))
 }

@@ -79,6 +79,7 @@ impl CompiledEndpoint<'_> {
                 allowed_macs: self.endpoint_view.spec.allowed_macs.to_vec(),
                 any_mac: !self.endpoint_view.spec.port_security,
                 leased: self.endpoint_view.leased,
+                is_container: self.endpoint_view.spec.container.is_some(),
                 metadata: self.endpoint_view.spec.metadata.clone(),
                 ..PortOptions::default()
             },

@@ -95,6 +95,8 @@ pub struct PortOptions {
     pub any_mac: bool,
     /// The one of its addresses that the site's DHCP server has leased to it.
     pub leased: Option<IpAddr>,
+    /// A container plugin created the endpoint, so the inner end belongs to the runtime once it is set up.
+    pub is_container: bool,
     pub chains: PortChains,
     pub metadata: Option<Box<InstanceMetadata>>,
     /// Set on the host port.

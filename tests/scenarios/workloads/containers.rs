@@ -12,7 +12,7 @@ use fabric_tests::lab::Lab;
 use fabric_tests::netns::command;
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
-use fabric_tests::tenant::{Tenant, object};
+use fabric_tests::tenant::{Tenant, lan, object};
 use fabric_tests::vm::{Vm, reaches};
 use serde_json::{Value, json};
 
@@ -24,6 +24,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
     vec![
         step("container_that_ends_without_del_frees_its_address", crash),
         step("cni_refuses_what_it_cannot_honour_and_names_the_field", refusals),
+        step("what_a_runtime_changes_in_a_container_stays", runtime_changes),
         step("cni_status_reports_a_full_subnet", full_subnet),
         step("concurrent_containers_get_different_addresses", concurrent),
         step("an_attach_that_waits_for_the_anchors_delays_no_other_write", slow_claim),
@@ -33,6 +34,31 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         ),
         step("netavark_plugin_connects_and_names_a_container", netavark),
     ]
+}
+
+fn runtime_changes(lab: &Lab) -> Result<()> {
+    let tenant = routed(lab, "runtime")?;
+    let plugin = Plugin::new(tenant, "fab3");
+    let ((container, _), (plain, _)) = (add(&plugin, "vm")?, add(&plugin, "plain")?);
+    for change in [
+        "link set eth0 down",
+        "link set eth0 name nic mtu 1300 address 02:00:00:00:99:99",
+        "address flush nic",
+        "link add eth0 type bridge",
+    ] {
+        container.ip(change)?;
+    }
+    let show = |netns| super::output(netns, "ip", "address");
+    let changed = show(&container)?;
+    without_fab3(lab, || Ok(()))?;
+    // The daemon sets all ports of the domain up before it adds one.
+    let _later = add(&plugin, "later")?;
+    contains(&show(&container)?, &[&changed])?;
+    tenant.apply(&[lan("dns: {enabled: true}, mtu: 1400")])?;
+    eventually("the network's new MTU", || {
+        contains(&show(&plain)?, &["mtu 1400"])?;
+        contains(&show(&container)?, &[&changed.replace("mtu 1300", "mtu 1400")])
+    })
 }
 
 fn crash(lab: &Lab) -> Result<()> {
