@@ -99,7 +99,8 @@ impl WireGuard<'_> {
         ) {
             (Err(error), None) if error.errno() == Some(nix::libc::EOPNOTSUPP) => {
                 return Err(Error::encryption(
-                    "this kernel has no WireGuard: install its module, or set `userspace` under [encryption]",
+                    "this kernel has no WireGuard: install its module, or install wireguard-go, \
+                     set `userspace = \"wireguard-go\"` under [encryption] and restart fabric-node",
                 ));
             }
             (Err(error), Some(program)) if error.errno() == Some(nix::libc::EOPNOTSUPP) => {
@@ -120,7 +121,10 @@ impl WireGuard<'_> {
 fn check_port(port: u16) -> Result<(), Error> {
     let bound = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
     bound.map(drop).map_err(|source| Error::Encryption {
-        problem: format!("cannot listen on UDP port {port}: free it, or change `port` under [encryption]"),
+        problem: format!(
+            "cannot listen on UDP port {port}: free it, or change `port` under [encryption], \
+             open that port and the next in all firewalls, and restart fabric-node"
+        ),
         source: Some(source),
     })
 }

@@ -64,7 +64,7 @@ pub(super) async fn start(program: &Path, name: &str, mtu: u32, host: &Netlink) 
     };
     limited(started).await.map_err(|source| Error::Encryption {
         problem: format!(
-            "cannot start {}: check `userspace` under [encryption]",
+            "cannot start {}: install it, or correct `userspace` under [encryption] and restart fabric-node",
             program.display()
         ),
         source: Some(source),

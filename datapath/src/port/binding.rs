@@ -97,14 +97,15 @@ impl HostInterfaces<'_> {
     /// Rejects an interface that is in other use or of an unsuitable type.
     fn is_free(&self, link: &Link) -> Result<(), Waiting> {
         let name = &link.name;
-        if let Some(owner) = self.taken.get(&link.ifindex) {
-            return Err(Waiting(format!(
-                "the interface {name} is already attached as {owner}: detach that first"
-            )));
-        }
+        // Checked first, because detaching its endpoint would delete this veth instead of freeing it.
         if is_ours(link) {
             return Err(Waiting(format!(
                 "the fabric made {name} for a workload in a namespace: attach that namespace instead"
+            )));
+        }
+        if let Some(owner) = self.taken.get(&link.ifindex) {
+            return Err(Waiting(format!(
+                "the interface {name} is already attached as {owner}: detach that first"
             )));
         }
         if link.kind == Kind::Loopback {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use membership::id::NodeId;
-use overlay::fact::Binding;
+use overlay::fact::{Binding, HOST_INTERFACE};
 use overlay::forwarding::{Forwarding, Port};
 use overlay::name::{DomainName, EndpointName};
 use overlay::object::vlan::Provider;
@@ -332,6 +332,9 @@ impl PortSetup<'_> {
         veth::create(self.netlink, owner, namespace, inside)
             .await
             .map_err(|e| match e.errno() {
+                Some(nix::libc::EEXIST) if inside.interface == HOST_INTERFACE => {
+                    Waiting(format!("another interface is named {HOST_INTERFACE}: rename it"))
+                }
                 Some(nix::libc::EEXIST) => name_is_taken(path, &inside.interface),
                 Some(nix::libc::EINVAL) => Waiting(format!(
                     "{} is not a network namespace, or {}",
@@ -349,8 +352,8 @@ impl PortSetup<'_> {
     async fn attach_and_enable(&mut self, link: &Link, mtu: u32) -> Result<(), Waiting> {
         if !self.stubs.claim_ingress(self.netlink, link).await? {
             return Err(Waiting(format!(
-                "{} has an ingress qdisc, as libvirt adds for <bandwidth><outbound>, and its limit cannot apply: remove it, \
-                 and use a Chain with builtin/rate-limit",
+                "{0} has an ingress qdisc, as libvirt adds for <bandwidth><outbound>, and its limit cannot apply: \
+                 remove that setting or run `tc qdisc del dev {0} ingress`, and use a Chain with builtin/rate-limit",
                 link.name
             )));
         }

@@ -306,6 +306,9 @@ fn fabric_veth_is_rejected_as_workload_interface() {
     let web = Workload::in_namespace("web", 1, &a, &web);
     let applied = a.program(&domain("red", 100, &[&web], &a, &[&b]));
     let other = Workload::on_interface("other", 2, &a, name(&applied.ports[&label("web")]));
+    let applied = a.apply(&domain("blue", 200, &[&other], &a, &[&b]));
+    let state = format!("{:?}", applied.ports[&label("other")]);
+    assert!(state.contains("the fabric made"), "{state}");
     // The first endpoint is waiting: its namespace path does not exist, but its veth does.
     let gone = Workload {
         binding: Binding::Namespace {

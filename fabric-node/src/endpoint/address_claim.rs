@@ -282,7 +282,7 @@ async fn claim_in_subnet(
     }
     Err(ApiError::refused(format!(
         "{domain}/{name}: no address of {subnet} is free; delete unused endpoints, including those of dead hosts, \
-         or give the network a larger subnet"
+         or extend the network's allocationRanges if it has any, or else the subnet"
     )))
 }
 

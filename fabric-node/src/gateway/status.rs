@@ -125,7 +125,7 @@ fn gateway(status: &mut ObjectStatus, reports: &[(String, Report)]) {
         .take(10)
         .collect();
     if !exhausted.is_empty() {
-        let advice = "if this persists, add snatAddresses, remove maxPortBlocks, or restore the anchors' quorum";
+        let advice = "if this persists, remove maxPortBlocks if it is set; otherwise add snatAddresses or restore the anchors' quorum";
         let message = format!(
             "{} ran out of SNAT ports within the last minute; {advice}",
             exhausted.join(", ")

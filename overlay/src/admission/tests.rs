@@ -172,7 +172,9 @@ fn conflicts_and_missing_references_are_refused() {
         ),
         (
             "{kind: Network, domain: red, name: wan, spec: {subnets: [10.1.0.0/24]}}\n---\n{kind: Endpoint, domain: red, name: web, spec: {network: wan}}",
-            &["1 spec.network: an endpoint stays in its network (lan); delete it and create it again in the other one"],
+            &[
+                "1 spec.network: an endpoint stays in its network (lan); delete it, create it in the other one, and attach it again",
+            ],
         ),
         (
             "{kind: Domain, name: red, spec: {encapsulation: geneve, encryption: required}}",

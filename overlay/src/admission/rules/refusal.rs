@@ -120,7 +120,7 @@ pub enum Rule {
     #[error("all VNIs are in use")]
     NoVniLeft,
     /// An endpoint's network is immutable.
-    #[error("an endpoint stays in its network ({0}); delete it and create it again in the other one")]
+    #[error("an endpoint stays in its network ({0}); delete it, create it in the other one, and attach it again")]
     NetworkFixed(Label),
     /// Another endpoint in the network has the MAC address.
     #[error("{mac} is already assigned to endpoint {endpoint}")]
