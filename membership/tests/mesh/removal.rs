@@ -95,6 +95,7 @@ async fn removal_disconnects_node_and_drops_its_facts_and_claims() {
     std::fs::remove_file(four.file("setup.lock")).unwrap();
     back.shutdown().await;
     std::fs::remove_file(four.file("store.redb")).unwrap();
+    std::fs::remove_file(four.file("generation")).unwrap();
     let second = b.create_token(1, DEADLINE).await.unwrap();
     for (name, token) in [("four", first), ("again", second)] {
         let joined = join(&four.config, label(name), &token).await;

@@ -76,8 +76,8 @@ pub(crate) enum DataDirError {
         "{0} holds {CA_SLOTS} authorities already; untrusted ones are deleted when a CA rotation finishes or is aborted"
     )]
     Full(PathBuf),
-    /// The directory has a store from a previous node.
-    #[error("{0} is left from another node: remove it, or choose another --data")]
+    /// The directory has the store or the key of a previous node.
+    #[error("{0} has a node's files but no node.json: restore that file, or move the whole directory away")]
     Leftover(PathBuf),
 }
 
@@ -271,7 +271,7 @@ impl DataDir {
         self.write(MANIFEST, &manifest)
     }
 
-    /// Begins a setup: creates the directory, takes the setup lock, and checks that no previous node's store is left.
+    /// Begins a setup: creates the directory, takes the setup lock, and checks that no previous node is left in it.
     pub(crate) fn begin_setup(&self) -> Result<SetupLock, DataDirError> {
         self.create_dir()?;
         let path = self.0.join(LOCK);
@@ -288,8 +288,10 @@ impl DataDir {
             Err(TryLockError::WouldBlock) => return Err(DataDirError::Busy(self.0.clone())),
             Err(TryLockError::Error(error)) => return Err(io(error)),
         }
-        if self.manifest()?.is_none() && self.store().exists() {
-            return Err(DataDirError::Leftover(self.store()));
+        // With its old key, an anchor would join under the same ID and vote without its earlier votes.
+        let has_used_key = self.0.join(KEY).exists() && self.0.join(GENERATION).exists();
+        if self.manifest()?.is_none() && (self.store().exists() || has_used_key) {
+            return Err(DataDirError::Leftover(self.0.clone()));
         }
         // Left by an interrupted restore.
         self.remove(&temp_name(STORE))?;
@@ -503,6 +505,10 @@ mod tests {
         data_dir.write(STORE, b"records").unwrap();
         data_dir.begin_setup().unwrap();
         data_dir.remove(MANIFEST).unwrap();
+        assert!(matches!(data_dir.begin_setup(), Err(DataDirError::Leftover(_))));
+        // The node has run, and its store was deleted too.
+        data_dir.next_generation(1).unwrap();
+        data_dir.remove(STORE).unwrap();
         assert!(matches!(data_dir.begin_setup(), Err(DataDirError::Leftover(_))));
     }
 
