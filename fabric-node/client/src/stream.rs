@@ -83,8 +83,8 @@ pub(crate) fn tls_error(api: &str, error: &(dyn std::error::Error + 'static)) ->
             api,
             why: match wrong {
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    "no root of that cluster signed its certificate; if its CA was replaced since, make another identity with `fabricctl user \
-                     create`"
+                    "no root of that cluster signed its certificate; if its CA was replaced since, get a new identity with \
+                     `fabricctl user renew NAME --out FILE` on an anchor"
                         .to_owned()
                 }
                 other => format!("its certificate is not valid: {other}"),

@@ -13,7 +13,8 @@ use crate::id::NodeId;
 
 /// Allows for packets that were sent before the peer's process ended.
 const IN_FLIGHT: Duration = Duration::from_millis(250);
-const REMEDY: &str = "on the copy, run `fabric-node reset --yes` and join with a token; then restart the original's daemon if it is cut off";
+const REMEDY: &str = "on the copy, stop the daemon, run `fabric-node reset --yes` and join with another --name; \
+                      then restart the original's daemon if it is cut off";
 
 /// Closes the connection and returns true if another process of this node, at another address, is connected and alive.
 pub(super) async fn refuse(shared: &Shared, peer: NodeId, instance: Option<u64>, connection: &Connection) -> bool {

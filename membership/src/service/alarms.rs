@@ -131,8 +131,8 @@ fn root(state: &State) -> Option<Alarm> {
     let left = not_after.saturating_sub(wallclock::since_epoch());
     (left < ROOT_EXPIRES_SOON).then(|| {
         let words = format!(
-            "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`, which locks out all \
-             users of the HTTPS API until `fabricctl user renew`",
+            "the cluster's CA certificate expires in {}: replace it with `fabricctl ca rotate`, and renew all \
+             users before `--finish`",
             format_duration(left)
         );
         alarm("ca-expiring", words)
@@ -150,7 +150,10 @@ fn rotation(state: &State) -> Option<Alarm> {
         ca.members
     );
     let words = match &ca.pending[..] {
-        [] => format!("{all} have certificates from the new root; finish with `fabricctl ca rotate --finish`"),
+        [] => format!(
+            "{all} have certificates from the new root; give the API clients new files from `fabricctl user renew NAME` \
+             and `fabricctl ca export`, or they will be locked out; then finish with `fabricctl ca rotate --finish`"
+        ),
         pending => {
             let named: Vec<String> = pending
                 .iter()

@@ -438,9 +438,9 @@ pub enum StartError {
     InUse(PathBuf),
     /// The directory was copied from another machine. Two nodes with one key would publish conflicting records.
     #[error(
-        "{0} belongs to another machine (its machine id is not this one's): a copied node must not run. Remove the \
-         directory and join with a token; if this machine just got another id, and the node runs nowhere else, remove \
-         the line \"machine\" from node.json"
+        "{0} belongs to another machine (its machine id is not this one's): a copied node must not run. If this machine \
+         just got another id, and the node runs nowhere else, remove the line \"machine\" from node.json. On a copy, run \
+         `fabric-node reset --yes` and join with another --name"
     )]
     Cloned(PathBuf),
     /// The store is missing or damaged, and the node knows no peer that has its records.

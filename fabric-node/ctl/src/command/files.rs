@@ -106,7 +106,9 @@ fn text(path: &Path, from: impl Read) -> Result<String, Problem> {
             message: error.to_string(),
         })?;
     if bytes.len() > TEXT_MAX {
-        return Err(invalid(format!("larger than {TEXT_MAX} bytes; apply it in parts")));
+        return Err(invalid(format!(
+            "larger than {TEXT_MAX} bytes; split it, and apply the parts without --prune"
+        )));
     }
     String::from_utf8(bytes).or_else(|error| {
         if let Some(text) = overlay::text::decode(error.as_bytes().into()) {

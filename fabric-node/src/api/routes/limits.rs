@@ -135,7 +135,7 @@ async fn start_on<T>(core: Option<Arc<Semaphore>>, work: impl Future<Output = T>
 /// Buffers a request's body, up to the size limit.
 async fn buffer_body(request: Request) -> Result<Request, ApiError> {
     let too_large = || {
-        let message = format!("the body is larger than {BODY_MAX} bytes; apply it in parts");
+        let message = format!("the body is larger than {BODY_MAX} bytes; apply it in parts, without pruning");
         ApiError::new(Code::TooLarge, message)
     };
     let (head, body) = request.into_parts();

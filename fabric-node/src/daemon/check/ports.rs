@@ -76,7 +76,8 @@ async fn tunnel(port: u16, key: &str, node: Option<NodeId>) -> Outcome {
             "{port}/udp is held by another node: if that node is gone, run `fabric-node purge --former {owner}`"
         )),
         Ok(Some((name, None))) => Outcome::Failed(format!(
-            "{port}/udp is used by the tunnel device {name:?}: delete it, or change {key} on all hosts"
+            "{port}/udp is used by the tunnel device {name:?}: delete it if nothing needs it, or change {key} on all \
+             hosts, which interrupts traffic until all have restarted"
         )),
         Err(error) => Outcome::Failed(super::error_chain(&error)),
     }

@@ -35,7 +35,9 @@ pub enum RotateError {
     #[error("{0}")]
     Decree(#[from] ConfigChangeError),
     /// Two roots are already trusted.
-    #[error("a rotation is under way: finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`")]
+    #[error(
+        "a rotation is under way: renew the users and finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`"
+    )]
     UnderWay,
     /// Only one root is trusted.
     #[error("no rotation is under way: begin one with `fabricctl ca rotate`")]
