@@ -61,7 +61,8 @@ pub(crate) async fn on_all_hosts(
     let answers = join_all(hosts.keys().copied().map(ask)).await;
     let silent = |host| {
         vec![format!(
-            "{host} has not confirmed that its workloads are attached again; repeat the rollback when it answers"
+            "{host} has not confirmed that its workloads are attached again; when it answers, attach them there, \
+             or repeat the rollback, which also undoes later changes"
         )]
     };
     answers

@@ -338,7 +338,7 @@ fn conntrack_pressure(quota: &QuotaUse) -> Option<Alarm> {
         name: "conntrack-pressure".to_owned(),
         message: format!(
             "{owner} has {used} of {limit} connections on this host; further ones may be evicted while idle: raise \
-             `connections` under [datapath]"
+             `connections` under [datapath] and restart fabric-node"
         ),
     })
 }
