@@ -13,6 +13,9 @@ use super::maglev::{self, Member};
 use crate::table::registry::{Prefix, Tables};
 use crate::table::tables::{address, ip};
 
+/// Entries multiply by ports and addresses. No map holds more, so further ones would only use memory.
+const ENTRIES_MAX: usize = 524_288;
+
 pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
     let (all, mut pools) = (Targets::new(&local.edge), Pools::new());
     for (name, balancer) in &local.edge.balancers {
@@ -30,10 +33,12 @@ pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
                     address(frontend.address),
                 );
                 let is_listed = timeout != 0 || targets.iter().any(|target| target.port(port) != port.target());
-                if is_listed {
+                if is_listed && tables.service_backends.len() < ENTRIES_MAX {
                     list_backends(key, port, &targets, tables);
                 }
-                add_source_ranges(key, spec, tables);
+                if tables.source_ranges.len() < ENTRIES_MAX {
+                    add_source_ranges(key, spec, tables);
+                }
                 for (shard, &pool) in (0..).zip(&ids) {
                     let service = Service {
                         pool,

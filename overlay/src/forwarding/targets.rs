@@ -64,7 +64,7 @@ impl<'a> Targets<'a> {
     }
 
     /// The spec and the attached backends of a load balancer, and then those of its extensions.
-    pub fn parts(&self, name: &Label) -> impl Iterator<Item = (&'a LoadBalancerSpec, &[Backend<'a>])> {
+    pub fn parts<'b>(&'b self, name: &'b Label) -> impl Iterator<Item = (&'a LoadBalancerSpec, &'b [Backend<'a>])> {
         let extensions = self.extensions.get(name).into_iter().flatten().copied();
         let names = std::iter::once(name).chain(extensions);
         names.filter_map(|name| Some((&*self.edge.balancers.get(name)?.spec, &self.backends.get(name)?[..])))

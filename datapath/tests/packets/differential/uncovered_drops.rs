@@ -9,7 +9,7 @@ use overlay::model;
 /// A drop reason, why it is not compared, the source of the file that tests it, and the test's name.
 type Row = (Reason, &'static str, &'static str, &'static str);
 
-const ELSEWHERE: [Row; 25] = [
+const ELSEWHERE: [Row; 26] = [
     (
         Reason::NoProvider,
         "the model has no interfaces",
