@@ -128,7 +128,7 @@ impl Container {
     async fn set_up(self, netns: &str) -> Result<Value, String> {
         if self.port_mappings.as_ref().is_some_and(|it| !it.is_empty()) {
             // They may be meant for another of the container's networks.
-            eprintln!("warning: port mappings do not apply on a Fabric network; use a LoadBalancer or a FloatingIP");
+            eprintln!("warning: port mappings do not apply on a Fabric network; use a LoadBalancer with a selector");
         }
         let (attachment, interface) = (self.attachment(), self.network_options);
         let requested = Requested {

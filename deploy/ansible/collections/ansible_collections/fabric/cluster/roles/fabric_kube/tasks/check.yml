@@ -54,7 +54,7 @@
   ansible.builtin.fail:
     msg: >-
       No Kubernetes Node matches the Fabric node {{ ansible_facts.fabric.name }}. Join the host to the cluster, or run
-      `kubectl annotate node NAME kube.fabric/node={{ ansible_facts.fabric.name }}`.
+      `kubectl annotate --overwrite node NAME kube.fabric/node={{ ansible_facts.fabric.name }}`.
   when: ansible_facts.fabric.name not in fabric_kube_nodes
 
 - name: Refuse a ClusterIP as the API server's address
