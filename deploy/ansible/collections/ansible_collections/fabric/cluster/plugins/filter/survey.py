@@ -47,7 +47,8 @@ def agreed_anchors(views: Mapping[str, Any]) -> set[str]:
     # survey.yml reports different clusters.
     if not agreed and len({view["id"] for view in views.values()}) == 1:
         names = {host: view["anchor_names"] for host, view in views.items()}
-        raise AnsibleFilterError(f"The hosts disagree on the anchors: {names}. Stop the nodes that missed a recovery.")
+        advice = "Stop the nodes that missed a recovery, and exclude them with --limit."
+        raise AnsibleFilterError(f"The hosts disagree on the anchors: {names}. {advice}")
     return agreed
 
 
