@@ -7,7 +7,7 @@ use rtnetlink::LinkUnspec;
 
 use crate::bpf::bpffs::{Pins, entries};
 use crate::error::Error;
-use crate::sys::netlink::{Link, Netlink};
+use crate::sys::netlink::{Kind, Link, Netlink};
 use crate::sys::offload;
 
 /// Makes the `wanted` interfaces promiscuous, and ends that on the others for which this node has begun it.
@@ -18,8 +18,11 @@ pub(crate) async fn set(
     wanted: &BTreeSet<u32>,
     unfiltered: &[Link],
 ) -> Result<(), Error> {
+    // A bond's filter only registers the host's VLANs with its members, which need them again when promiscuous mode ends.
     unfiltered
         .iter()
+        .filter(|link| link.kind != Kind::Infrastructure)
+        .filter(|link| unfiltered.iter().all(|member| member.master != Some(link.ifindex)))
         .for_each(|link| offload::disable_vlan_filter(&link.name));
     let markers = pins.promiscuous();
     for link in wanted
