@@ -29,6 +29,8 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a recreated endpoint waits for its former address, which cannot be claimed while it is being released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for an endpoint that takes no other address. A release waits for a failed host until it counts as unreachable.
+const EXCLUSIVE_RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of candidate addresses to try in one subnet before failing.
 const CANDIDATES_MAX: usize = 64;
 
@@ -100,19 +102,21 @@ pub(crate) async fn claim_missing(
     Ok(())
 }
 
-/// Claims those of an endpoint's former addresses that it lacks and that are free, wherever it is attached.
+/// Claims those of an endpoint's former addresses that it lacks and that are free, wherever it is attached. Returns all
+/// former addresses.
 pub(super) async fn claim_former(
     local: &LocalEndpoints,
     domain: &Label,
     name: &Label,
-    addresses: &[IpAddr],
-) -> Result<(), ApiError> {
+) -> Result<Vec<IpAddr>, ApiError> {
     let _guard = local.writes.lock_facts(domain, name).await;
+    // Read under the lock, because a withdrawal that began before the endpoint was recreated adds to them.
+    let addresses = local.retained.addresses(domain, name);
     let Some(view) = local.views.endpoint(domain, name) else {
-        return Ok(());
+        return Ok(addresses);
     };
     let before = PreviousAddresses {
-        addresses,
+        addresses: &addresses,
         wait_for_holder: false,
         is_exclusive: true,
     };
@@ -123,7 +127,7 @@ pub(super) async fn claim_former(
             .write_facts(Scope::Domain(domain.clone()), writes)
             .await?;
     }
-    Ok(())
+    Ok(addresses)
 }
 
 /// Claims an address from the anchors in each subnet in which the endpoint has none. Returns the facts to publish, and the
@@ -245,8 +249,16 @@ async fn claim_in_subnet(
             let claimed = local.membership.take_over(scope.clone(), &key, &absent).await;
             let is_releasing =
                 matches!(claimed, Err(ClaimError::Held { holder, .. }) if holder == local.membership.id());
-            if !is_releasing || !former.contains(&address) || began.elapsed() >= RELEASE_TIMEOUT {
+            if !is_releasing || !former.contains(&address) {
                 break claimed;
+            }
+            if !before.is_exclusive && began.elapsed() >= RELEASE_TIMEOUT {
+                break claimed;
+            }
+            if began.elapsed() >= EXCLUSIVE_RELEASE_TIMEOUT {
+                return Err(ApiError::try_again(format!(
+                    "{address} is still being released; try again"
+                )));
             }
             tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
         };

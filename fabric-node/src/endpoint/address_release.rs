@@ -278,22 +278,20 @@ async fn withdraw(local: &LocalEndpoints, domain: &DomainName, mut keys: Vec<Str
             .is_some()
     };
     keys.retain(|key| try_lock(Item::Claim(domain.clone(), key.clone())));
-    let published = PublishedClaims::read(local, domain).claims;
+    let mut published = PublishedClaims::read(local, domain).claims;
     keys.retain(|key| {
         let endpoint = published.get(key).and_then(|claim| claim.endpoint.parse().ok());
         endpoint.is_none_or(|name| try_lock(Item::Facts(domain.clone(), name)))
     });
-    let (scope, unused) = (
-        Scope::Domain(domain.clone()),
-        AddressUse::read(local, domain, &keys).unused(keys),
-    );
+    let scope = Scope::Domain(domain.clone());
+    // Read first: an endpoint may be recreated just after its address was found to be unused.
+    local
+        .membership
+        .read(|replica| published.retain(|_, claim| !address_claim::exists(replica, &scope, &claim.endpoint)));
+    let unused = AddressUse::read(local, domain, &keys).unused(keys);
     let now = local.membership.stamp();
     for claim in unused.iter().filter_map(|(key, _)| published.get(key)) {
-        if let Ok(name) = claim.endpoint.parse()
-            && !local
-                .membership
-                .read(|replica| address_claim::exists(replica, &scope, &claim.endpoint))
-        {
+        if let Ok(name) = claim.endpoint.parse() {
             local.retained.update(domain, name, |entry| {
                 entry.deleted = entry.deleted.filter(|_| entry.port.is_some()).or(Some(now));
                 entry.addresses.retain(|address| *address != claim.address);

@@ -152,7 +152,7 @@ async fn reinstate(local: &LocalEndpoints, domain: &Label, name: &Label, entry: 
     }
     let current = || local.views.endpoint(domain, name)?.endpoints.get(name).cloned();
     let Some(endpoint) = current() else { return Ok(()) };
-    address_claim::claim_former(local, domain, name, &entry.addresses).await?;
+    let addresses = address_claim::claim_former(local, domain, name).await?;
     let mut losses = Vec::new();
     if let Some(port) = entry.port
         && endpoint.attachment.is_none()
@@ -169,8 +169,7 @@ async fn reinstate(local: &LocalEndpoints, domain: &Label, name: &Label, entry: 
     let is_lost =
         |former: &&_| !current().is_some_and(|endpoint| endpoint.addresses().any(|address| address == **former));
     losses.extend(
-        entry
-            .addresses
+        addresses
             .iter()
             .filter(is_lost)
             .map(|address| format!("it did not get {address} back")),
