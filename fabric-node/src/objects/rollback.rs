@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use membership::id::{Label, NodeId};
 use membership::record::{BATCH_RECORDS_MAX, Intent, Key};
-use membership::replica::Siblings;
 use membership::service::{ExpectedVersions, IntentWrite, Mark, WriteError};
 use overlay::admission::privilege::protected_objects;
 use overlay::admission::{self, Outcome, admit, order};
@@ -175,11 +174,7 @@ async fn write(
         if let Ok(index) = changes.binary_search_by_key(&&key, |change| &change.key)
             && &*key.name != order::FENCE
         {
-            let versions = changes[index].now.as_ref().map(Siblings::digest);
-            preconditions.push(ExpectedVersions {
-                key: key.clone(),
-                versions,
-            });
+            preconditions.push(ExpectedVersions::unchanged(key.clone(), changes[index].now.as_ref()));
         }
         let body = body.map(|body| version::inherit_age(store, &scope(domain), &key, body));
         writes.push(IntentWrite { key, body });

@@ -63,10 +63,8 @@ pub(crate) fn check(store: &ObjectStore, guarded: &[Guarded]) -> Result<Vec<Expe
             .filter(|(it, held)| !holds(&it.precondition, *held))
             .map(|(it, _)| (*it).clone())
             .collect();
-        let preconditions = |(it, held): (&Guarded, Option<&Siblings>)| ExpectedVersions {
-            key: it.key.clone(),
-            versions: held.map(Siblings::digest),
-        };
+        let preconditions =
+            |(it, held): (&Guarded, Option<&Siblings>)| ExpectedVersions::unchanged(it.key.clone(), held);
         (held.into_iter().map(preconditions).collect(), wrong)
     });
     match wrong.is_empty() {

@@ -59,6 +59,11 @@ impl Siblings {
         std::iter::once(&self.visible).chain(&self.others)
     }
 
+    /// Whether all of the object's concurrent versions are deletions.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.all().all(|version| version.body.is_none())
+    }
+
     /// How many of the object's concurrent versions are deletions.
     pub(crate) fn tombstones(&self) -> usize {
         self.all().filter(|version| version.body.is_none()).count()

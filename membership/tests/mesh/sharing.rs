@@ -448,4 +448,17 @@ async fn conditional_write_fails_if_object_changed() {
         .filter_map(|entry| Some(entry.version.value().body.clone()?.bytes))
         .collect();
     assert_eq!(texts, ["3", "2", "1"], "the history has every version");
+
+    let deletion = IntentWrite {
+        key: key.clone(),
+        body: None,
+    };
+    a.write_intent(red(), "tester", vec![deletion]).await.unwrap();
+    let deleted = a.read(|replica| ExpectedVersions::unchanged(key.clone(), replica.intent(&red(), &key)));
+    assert_eq!(
+        deleted.versions, None,
+        "it must also hold once the tombstone is collected"
+    );
+    wants("4", deleted.clone()).await.unwrap();
+    assert!(wants("5", deleted).await.is_err());
 }

@@ -66,10 +66,26 @@ enum WriteOp {
 pub struct ExpectedVersions {
     /// The object's key.
     pub key: Key,
-    /// The digest of its versions ([`Siblings::digest`]); `None` if it did not exist.
+    /// The digest of its versions ([`Siblings::digest`]); `None` if it did not exist or was deleted.
     ///
     /// [`Siblings::digest`]: crate::replica::Siblings::digest
     pub versions: Option<Digest>,
+}
+
+impl ExpectedVersions {
+    /// Expects the object to stay as it is. A deleted one may lose its tombstones to garbage collection meanwhile.
+    #[must_use]
+    pub fn unchanged(key: Key, held: Option<&Siblings>) -> Self {
+        let versions = held.filter(|held| !held.is_deleted()).map(Siblings::digest);
+        Self { key, versions }
+    }
+
+    fn matches(&self, held: Option<&Siblings>) -> bool {
+        match self.versions {
+            None => held.is_none_or(Siblings::is_deleted),
+            digest => held.map(Siblings::digest) == digest,
+        }
+    }
 }
 
 impl Membership {
@@ -483,10 +499,9 @@ fn dots(batch: &IntentBatch) -> Vec<(Key, Dot)> {
 
 /// Checks the preconditions of a conditional write.
 fn check_preconditions(replica: &Replica, scope: &Scope, expected: &[ExpectedVersions]) -> Result<(), WriteError> {
-    let held = |key: &Key| replica.intent(scope, key).map(Siblings::digest);
     match expected
         .iter()
-        .find(|expected| held(&expected.key) != expected.versions)
+        .find(|expected| !expected.matches(replica.intent(scope, &expected.key)))
     {
         Some(ExpectedVersions { key, .. }) => Err(WriteError::Changed(key.clone())),
         None => Ok(()),
