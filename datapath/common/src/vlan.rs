@@ -48,6 +48,10 @@ layouts! {
         mtu: u32,
         /// As `Vlan::parent`.
         parent: u32,
+        /// As `Vlan::host_mac`.
+        host_mac: [u8; 6],
+        /// In a provider network's entry, as `Vlan::veth_mac`.
+        veth_mac: [u8; 6],
     }
 }
 

@@ -46,10 +46,15 @@ impl Tables {
         }
     }
 
-    /// Connects a VLAN veth to its parent. `endpoint` is the parent's on a trunk, and otherwise 0.
+    /// Connects a VLAN veth to its parent. `endpoint` is the parent's on a trunk, and otherwise 0. Call it after
+    /// [`Self::add_providers`].
     pub(crate) fn add_veth(&mut self, veth: &VlanVeth, parent: &Link, endpoint: u32) {
         let members = self.add_exit(veth.far.ifindex, parent, veth.tag.vlan.into(), endpoint);
         (members.veth, members.veth_mac) = (veth.near.ifindex, veth.near.mac);
+        let provider = members.provider;
+        self.vlan_exits
+            .entry(provider)
+            .and_modify(|exit| exit.veth_mac = veth.near.mac);
     }
 
     fn add_exit(&mut self, id: u32, link: &Link, vlan: u32, parent: u32) -> &mut Vlan {
@@ -61,6 +66,8 @@ impl Tables {
                 vlan,
                 mtu,
                 parent,
+                host_mac: link.mac,
+                veth_mac: [0; 6],
             },
         );
         self.vlans.entry(VlanKey { ifindex, vlan }).or_insert(Vlan {

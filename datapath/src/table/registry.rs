@@ -108,6 +108,7 @@ macro_rules! map_table {
                 "PROGRAMS": u32 => u32, Persistent;
                 "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
                 "HOST_MACS": abi::vlan::HostMacKey => u32, Persistent;
+                "HOST_MAC_HINTS": u32 => u32, Persistent;
                 "BGP_NODES": abi::Address => abi::bgp::BgpNode, Persistent;
                 "RETURN_NODES": abi::ConnectionKey => u32, Layout;
                 "SECRETS": u32 => abi::Factors, Layout;

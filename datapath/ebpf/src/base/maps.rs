@@ -264,6 +264,9 @@ pub static ON_LINK: LruHashMap<NeighbourKey, OnLink> = LruHashMap::with_max_entr
 /// The learned MAC addresses of devices on top of a VLAN's interface.
 #[map]
 pub static HOST_MACS: LruHashMap<HostMacKey, u32> = LruHashMap::with_max_entries(4096, 0);
+/// Last byte of a MAC address → 1 if such an address was ever in `HOST_MACS`. It spares most frames that lookup.
+#[map]
+pub static HOST_MAC_HINTS: Array<u32> = Array::with_max_entries(256, 0);
 /// Replies to readiness probes.
 #[map]
 pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entries(4096, 0);

@@ -12,7 +12,7 @@ use datapath_common::{HERE, Reason, SLOT_FROM_PROVIDER, SLOT_PROVIDER, Station, 
 
 use super::{from_underlay, stub};
 use crate::base::headers::{ETHERNET, Ethernet, MacWords};
-use crate::base::maps::{HOST_MACS, SETTINGS, STATIONS, VLANS};
+use crate::base::maps::{HOST_MAC_HINTS, HOST_MACS, SETTINGS, STATIONS, VLANS};
 use crate::base::owner::{group, mac_bytes, mac_words, same};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
@@ -70,6 +70,10 @@ pub fn receive(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
 /// At egress, which may run nested in another program and so uses no per-CPU state. Returns `None` if the frame is the wire's.
 #[inline(always)]
 pub fn reflect(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
+    if packet.index() == vlan::WIRE_ONLY {
+        packet.set_index(0);
+        return None;
+    }
     // SAFETY: the entry stays readable. If it has been recycled, one frame is misdirected within its VLAN.
     let members = unsafe { VLANS.get(packet.vlan()) }.filter(|members| members.parent == 0)?;
     let frame = header(packet).filter(|frame| !tagged(frame))?;
@@ -163,6 +167,10 @@ fn learn_sender(packet: &Packet, members: &Vlan, mac: MacWords) -> u32 {
         return sender;
     }
     let key = host_mac_key(packet, mac);
+    if let Some(hint) = HOST_MAC_HINTS.get_ptr_mut(key.mac[5].into()) {
+        // SAFETY: an array element, to which every writer stores the same value.
+        unsafe { *hint = 1 };
+    }
     if HOST_MACS.get_ptr(key).is_none() {
         let _ = HOST_MACS.insert(key, 0, 0);
     }
@@ -173,7 +181,7 @@ fn learn_sender(packet: &Packet, members: &Vlan, mac: MacWords) -> u32 {
 #[inline(always)]
 fn forget_host_mac(packet: &Packet, mac: MacWords) {
     let key = host_mac_key(packet, mac);
-    if HOST_MACS.get_ptr(key).is_some() {
+    if vlan::may_be_host_mac(mac) && HOST_MACS.get_ptr(key).is_some() {
         let _ = HOST_MACS.remove(key);
     }
 }

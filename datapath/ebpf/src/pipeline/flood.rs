@@ -217,7 +217,7 @@ unsafe extern "C" fn copy_here(index: u32, copying: *mut Copying) -> i64 {
     if member.kind == FLOOD_PROVIDER && walk.flood.peers != 0 {
         let packet = &mut copying.packet;
         match vlan::prepare(packet, member.target, walk.flood.longest as usize)
-            .and_then(|ifindex| kernel::copy(packet, ifindex))
+            .and_then(|exit| kernel::copy(packet, exit.ifindex))
         {
             Ok(()) => copied(walk, index),
             Err(reason) => drop::count(walk.owner, reason, copying.length),
