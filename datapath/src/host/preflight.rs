@@ -117,6 +117,11 @@ pub async fn underlay(ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<
         .map_err(Error::Address)
 }
 
+/// Why an interface cannot carry provider networks, or `None` if it can.
+pub async fn provider_problem(interface: &str) -> Result<Option<String>, Error> {
+    Ok(crate::port::provider::parent(interface, &Netlink::connect()?.links().await?).err())
+}
+
 /// The tunnel device on a UDP port: its name, and the node that created it if it is Fabric's.
 pub async fn tunnel_device(port: u16) -> Result<Option<(String, Option<NodeId>)>, Error> {
     let mut links = Netlink::connect()?.links().await?.into_values();

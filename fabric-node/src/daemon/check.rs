@@ -64,17 +64,14 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 }
             }
             outcomes.extend(neighbours::small_table().map(|why| ("neighbours", Outcome::Warning(why))));
-            outcomes.extend(config.providers.iter().map(|(name, interface)| {
-                (
-                    "providers",
-                    match nix::net::if_::if_nametoindex(interface.as_str()) {
-                        Ok(_) => Outcome::Ok(format!("{name} is on {interface}")),
-                        Err(_) => Outcome::Warning(format!(
-                            "{name} needs the interface {interface:?}, which does not exist"
-                        )),
-                    },
-                )
-            }));
+            for (name, interface) in &config.providers {
+                let outcome = match preflight::provider_problem(interface).await {
+                    Ok(None) => Outcome::Ok(format!("{name} is on {interface}")),
+                    Ok(Some(why)) => Outcome::Warning(format!("{name} cannot use {interface:?}: {why}")),
+                    Err(error) => Outcome::Warning(error.to_string()),
+                };
+                outcomes.push(("providers", outcome));
+            }
             outcomes.extend(ports::check(&config).await);
             (outcomes, Exit::Refused)
         }
