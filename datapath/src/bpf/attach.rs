@@ -151,12 +151,7 @@ impl Stubs {
     pub(crate) async fn claim_ingress(&mut self, netlink: &Netlink, link: &Link) -> Result<bool, Error> {
         match netlink.ingress_qdisc(link).await?.as_deref() {
             Some("clsact") => return Ok(true),
-            Some("ingress")
-                if !self
-                    .pins
-                    .hook(link.ifindex, Hook::FromEndpoint, self.mechanism)
-                    .exists() =>
-            {
+            Some("ingress") if !self.has_port(link.ifindex) => {
                 return Ok(false);
             }
             Some("ingress") => {
@@ -225,6 +220,22 @@ impl Stubs {
             .filter(|(_, hook, _)| *hook == Hook::FromUnderlay)
             .map(|(ifindex, ..)| ifindex)
             .collect())
+    }
+
+    /// Whether this or an earlier run attached the interface as a workload's.
+    pub(crate) fn has_port(&self, ifindex: u32) -> bool {
+        self.pins.hook(ifindex, Hook::FromEndpoint, self.mechanism).exists()
+    }
+
+    pub(crate) fn detach_port(&mut self, link: &Link) -> Result<(), Error> {
+        for hook in Hook::ENDPOINT.into_iter().rev() {
+            self.attached.remove(&(link.ifindex, hook));
+            let pin = self.pins.hook(link.ifindex, hook, self.mechanism);
+            if pin.exists() {
+                detach(&pin, Some(&link.name), hook, self.mechanism, self.node)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the pins of a workload's deleted interface. [`Self::remove_stale`] finds what this misses.

@@ -7,6 +7,7 @@ pub(crate) mod drift;
 pub(crate) mod edge;
 mod encryption;
 mod evpn;
+mod former_ports;
 pub(crate) mod functions;
 mod ids;
 mod links;

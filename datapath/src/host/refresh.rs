@@ -273,6 +273,12 @@ impl Datapath {
     }
 
     async fn poll(&mut self) {
+        if let Err(error) = self.return_former_ports().await {
+            warn!(
+                error = error.with_causes(),
+                "cannot return a detached interface to the host"
+            );
+        }
         self.stubs.repair(&self.netlink, &self.links).await;
         if let Err(error) = self.device_setup().poll().await {
             warn!(error = error.with_causes(), "cannot keep the tunnel devices");

@@ -176,7 +176,7 @@ fn open(path: &Path) -> Result<(Namespace, Identity), Waiting> {
     Ok((namespace, identity))
 }
 
-fn is_link_local(ip: IpAddr) -> bool {
+pub(crate) fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(_) => false,
         IpAddr::V6(v6) => v6.is_unicast_link_local(),

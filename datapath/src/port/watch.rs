@@ -87,6 +87,10 @@ impl Watch {
             .fold(false, |differs, port| differs | port.update_namespace())
     }
 
+    pub(crate) fn contains(&self, interface: &str) -> bool {
+        self.ports.values().any(|port| port.interface == interface)
+    }
+
     /// Whether a port of another domain waits for its interface.
     pub(crate) fn others_wait(&self, domain: &DomainName) -> bool {
         self.ports

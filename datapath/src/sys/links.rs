@@ -94,6 +94,20 @@ impl Netlink {
         Ok(())
     }
 
+    /// Undoes [`Self::disable_host_stack`], except for the MTU, and [`Self::set_promiscuous`].
+    pub(crate) async fn enable_host_stack(&self, link: &Link) -> Result<(), Error> {
+        // The host needs no link-local address on a port of a bridge or bond.
+        if link.master.is_none() {
+            set_ipv6(&link.name, "addr_gen_mode", "0")?;
+            set_ipv6(&link.name, "disable_ipv6", "0")?;
+        }
+        let message = LinkUnspec::new_with_index(link.ifindex)
+            .arp(true)
+            .promiscuous(false)
+            .build();
+        self.change(message, format!("enable ARP on {}", link.name)).await
+    }
+
     pub(crate) async fn set_alias(&self, link: &Link, alias: &str) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(link.ifindex).alias(alias).build();
         self.change(message, format!("name the owner of {}", link.name)).await

@@ -229,6 +229,29 @@ fn detached_tap_is_left_down_and_free_for_another_domain() {
 }
 
 #[test]
+fn detached_interface_returns_to_the_host_when_it_gets_another_use() {
+    let (a, b) = host_and_idle_peer(true, false);
+    a.namespace.must("ip link add br9 type bridge");
+    let taps = ["tap0", "tap1", "tap2", "tap3", "tap4"];
+    let guests = Vec::from_iter(taps.iter().zip(1..).map(|(tap, number)| {
+        a.namespace.must(&format!("ip tuntap add dev {tap} mode tap"));
+        Workload::on_interface(tap, number, &a, tap)
+    }));
+    a.program(&domain("red", 100, &Vec::from_iter(&guests), &a, &[&b]));
+    a.program(&domain("red", 100, &[&guests[0]], &a, &[&b]));
+    a.namespace.must("ip link set tap0 master br9");
+    a.namespace.must("ip link set tap1 up");
+    a.namespace.must("ip link set tap2 master br9");
+    a.namespace.must("ip link set tap3 arp on");
+    a.namespace.must("ip address add 203.0.113.1/24 dev tap4");
+    eventually("only the attached tap and the unused one are isolated", || {
+        taps.map(|tap| a.programs(tap).is_empty()) == [false, false, true, true, true]
+    });
+    assert!(!a.namespace.must("ip link show tap4").contains("NOARP"));
+    a.namespace.must("ip address add 2001:db8:9::1/64 dev tap4");
+}
+
+#[test]
 fn endpoints_can_swap_interfaces() {
     let (a, b) = host_and_idle_peer(true, false);
     a.namespace.must("ip tuntap add dev tap0 mode tap");
