@@ -25,7 +25,9 @@
       ansible.builtin.fail:
         msg: >-
           Refusing to restore because these hosts are members of a cluster: {{ fabric_survey.members | join(', ') }}.
-          To add hosts to it, run site.yml. To discard it, stop the daemon and run `fabric-node reset --yes` on every member.
+          To add hosts to it, run site.yml. To discard it, first save it to another file with backup.yml, because your backup
+          has not been validated yet. Then stop the daemon and run `fabric-node reset --yes` on every member.
+          That disconnects all workloads until you attach them again.
       when:
         - fabric_survey.members | length > 0
         - ansible_play_hosts | map('extract', hostvars, 'fabric_marker') | reject('skipped') | map(attribute='stat.exists') is not any

@@ -13,7 +13,9 @@
     - name: Require a running node
       ansible.builtin.assert:
         that: ansible_facts.fabric.running
-        fail_msg: fabric-node is not running. Repair the host with site.yml, or exclude it with --limit.
+        fail_msg: >-
+          fabric-node is not running. Repair the host with `site.yml --limit {{ inventory_hostname }}`,
+          or exclude it from the upgrade with `--limit '!{{ inventory_hostname }}'`.
         quiet: true
 
 - name: Upgrade one host at a time

@@ -47,7 +47,10 @@ def agreed_anchors(views: Mapping[str, Any]) -> set[str]:
     # survey.yml reports different clusters.
     if not agreed and len({view["id"] for view in views.values()}) == 1:
         names = {host: view["anchor_names"] for host, view in views.items()}
-        advice = "Stop the nodes that missed a recovery, and exclude them with --limit."
+        advice = (
+            "Exclude the hosts that missed a recovery with --limit. Once they can reach the others, "
+            "follow their alarm cluster-recovered in `fabricctl status`."
+        )
         raise AnsibleFilterError(f"The hosts disagree on the anchors: {names}. {advice}")
     return agreed
 
