@@ -1,5 +1,6 @@
 """Connections and UDP flows that outlast changes of their Service, backends and policies."""
 
+import itertools
 import selectors
 
 from cluster import (
@@ -65,6 +66,17 @@ class Flows(Case):
     def fixed_node_port(self, number, name, app):
         ports = [{"name": "udp", "protocol": "UDP", "port": 8000, "targetPort": 80, "nodePort": number}]
         return self.service(name, app, type="NodePort", ports=ports)
+
+    def test_udp_socket_reaches_a_backend_directly_and_by_its_service(self):
+        pod, service = self.backend("both", fab2), self.service(app="both")
+        destinations = (cluster_ips(service)[4], 8000), (pod.addresses[4], 80)
+        for client, order in itertools.product(self.clients, (1, -1)):
+            self.servers.expect(probes([client], cluster_ips(service), 8000) + probes([client], pod.addresses, 80))
+            with client.socket(4, "udp") as sock:
+                sock.settimeout(5)
+                for destination in destinations[::order] * 3:
+                    sock.sendto(b"?", destination)
+                    self.assertEqual(sock.recvfrom(100)[1], destination)
 
     def test_udp_flow_follows_the_backends(self):
         pod, paths = self.backend("stats1", fab1), self.all_paths(self.service(app="stats", type="LoadBalancer"))

@@ -206,10 +206,13 @@ fn track(walk: &mut Walk) -> Option<()> {
         !walk.tracked.reply && !walk.tracked.reopens
     };
     let opens = walk.tracked.state == NO_STATE;
+    // The connection that a UDP request finds may be its socket's translated flow to the same server.
+    let may_open =
+        opens || is_syn || !walk.tracked.reply && !walk.tunnelled() && walk.key.protocol == protocol::UDP.into();
     let is_refused = !usual
         || walk.tracked.state == State::Tftp as u32
         || opens && (!is_syn && walk.ip.tcp != 0 || quota::is_exhausted(walk))
-        || skipped(&mut walk.flow.actions).segment_flags & SEGMENT_NAT != 0 && may_be_translated(walk, opens || is_syn)
+        || skipped(&mut walk.flow.actions).segment_flags & SEGMENT_NAT != 0 && may_be_translated(walk, may_open)
         || !walk.tunnelled()
             && (punt::rule(walk, walk.source_vni).is_some()
                 || opens && !limit::take(walk.owner.endpoint, LIMIT_SLOW, walk.nanoseconds));
