@@ -289,6 +289,8 @@ spec:
     #topologyKeys: [zone]
     # Clients of internal addresses reach only the backends on their own host. Needs cluster version 7.
     #sameHost: true
+  # How hosts with a host port serve it; see deploy/guide/load-balancers.md. Needs cluster version 8.
+  #nodes: { local: true, healthPort: 30081 }
   # none or clientAddress.
   #affinity: none
   #affinityTimeout: 3h

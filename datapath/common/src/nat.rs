@@ -174,6 +174,8 @@ pub const TRANSLATION_DEAD: u32 = 32;
 pub const TRANSLATION_ORPHAN: u32 = 64;
 /// A TFTP transfer, which has the translation of its request with another server port.
 pub const TRANSLATION_TFTP: u32 = 128;
+/// A transparent host port forwarded the connection, so its replies return there.
+pub const TRANSLATION_RELAYED: u32 = 256;
 /// The conntrack domain of the host's own connections.
 pub const HOST_DOMAIN: u32 = (1 << 30) - 1;
 /// Failed searches after which a connection counts as lost. One may fail while an endpoint migrates.

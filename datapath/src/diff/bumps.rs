@@ -94,7 +94,7 @@ fn add_slots(key: &Key, tables: &Tables, covering: &Covering<'_>, slots: &mut BT
         // checked for every packet.
         Key::Peer(_) | Key::Vtep(_) => {}
         // They are read for every packet.
-        Key::Vlan(_) | Key::VlanExit(_) => {}
+        Key::Vlan(_) | Key::VlanExit(_) | Key::HostAddress(_) => {}
         // They take effect through a change of the domain or of an FDB entry.
         Key::Groups(_) | Key::Rule(_) | Key::RulePrefix(_) => {}
         // BUM frames are never cached.

@@ -28,7 +28,7 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
     tables!(vlan_exits VlanExit, vlans Vlan);
     // Cached flows do not depend on the tables above.
     let uncached = operations.len();
-    tables!(host_routes HostRoute, gateways Gateway, externals External, floating Floating);
+    tables!(host_addresses HostAddress, host_routes HostRoute, gateways Gateway, externals External, floating Floating);
     if operations.len() > uncached {
         operations.extend(domains.into_iter().map(|domain| Operation::Bump(slot::domain(domain))));
     }

@@ -9,6 +9,7 @@ mod encryption;
 mod evpn;
 mod former_ports;
 pub(crate) mod functions;
+mod host_addresses;
 mod ids;
 mod links;
 pub(crate) mod map_writer;

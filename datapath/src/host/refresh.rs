@@ -187,6 +187,7 @@ impl Datapath {
             self.refresh.changed |= self.ports.watch.differs(&self.links);
         }
         if happened & LINKS != 0 {
+            self.sync_host_addresses(true).await?;
             self.device_setup().reconcile(false).await?;
         }
         if happened & (LINKS | ANY_LINK) != 0

@@ -261,13 +261,14 @@ impl<D: Access> Update<'_, D> {
             .any(|domain| domain.flags & DOMAIN_INHERITS_DSCP != 0 || domain.flags >> DOMAIN_DSCP_SHIFT != 0);
         datapath.set_flag(KERNEL_DSCP, marks)?;
         let vlans = datapath.sync_vlans().await;
+        let host_addresses = datapath.sync_host_addresses(change.is_none()).await;
         datapath
             .vlans
             .announcer
             .add_changes(wanted, plan, datapath.state.installed.tables(), &datapath.links);
         let announced = datapath.announce_by_evpn(wanted, &local).await;
         self.defer(announced);
-        self.operations += self.defer(vlans);
+        self.operations += self.defer(vlans) + self.defer(host_addresses);
         let former = Vec::from_iter(plan.before.tables.ports.keys().copied());
         let has_released = ports.release(&mut self.turns, &former).await?;
         let datapath = self.turns.current().await;

@@ -153,6 +153,10 @@ fn lower_ports(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Tables) {
                     | flag(port.options.chains.appliance, map::PORT_APPLIANCE)
                     | flag(port.options.chains.mirror, map::PORT_MIRROR)
                     | flag(port.options.moved, map::PORT_MOVED)
+                    | flag(
+                        port.options.host.as_ref().is_some_and(|host| host.is_transparent),
+                        map::PORT_TRANSPARENT,
+                    )
                     | flag(port.options.has_extra_macs(), map::PORT_MORE_MACS),
                 slot: map::slot::station(vni, mac),
                 mac,

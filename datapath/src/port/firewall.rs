@@ -7,6 +7,7 @@ use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::{HostOptions, NodePort};
 use overlay::object::load_balancer::ServiceProtocol;
 
+use super::host_services::{self, HIDE_MARK, from_outside, set, zone_of};
 use crate::error::Error;
 use crate::sys::nftables;
 
@@ -25,7 +26,8 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 /// connection. A connection's first source translation is final, so Fabric's has the earliest priority that NAT allows.
 ///
 /// The kernel translates a flow only by its first packet, and a UDP flow may never end. Each target therefore has its own
-/// conntrack zone, in which a flow starts afresh when its node port is added or changed.
+/// conntrack zone, in which a flow starts afresh when its node port is added or changed. Another host may reuse a UDP tuple
+/// on the underlay that it has used through the domain, so replies follow the latest request.
 pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u16; 2]) -> String {
     let [map4, map6] = [true, false].map(|ipv4| elements(options, ipv4, translation));
     let [zones4, zones6] = [true, false].map(|ipv4| elements(options, ipv4, zone));
@@ -48,8 +50,10 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
         let forwarded = "ct status dnat ct direction original meta iif != 0";
         format!("oifname {port} {forwarded} {family} saddr {address} counter drop comment \"forwarded as the host\";")
     }));
+    let (services, sources) = (host_services::chains(options), transparent_sources(options, own));
     format!(
         r#"{DELETE}table inet fabric {{
+{services}
     map node_ports4 {{ type inet_proto . inet_service : ipv4_addr . inet_service; {map4} }}
     map node_ports6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; {map6} }}
     map zones4 {{ typeof udp dport : ct zone; {zones4} }}
@@ -57,12 +61,14 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
     set frontends4 {{ type ipv4_addr; {frontends4} }}
     set frontends6 {{ type ipv6_addr; {frontends6} }}
     chain zones {{
+        meta l4proto udp jump zone_services
         meta l4proto udp ip daddr != 127.0.0.0/8 fib daddr type local ct original zone set udp dport map @zones4
         meta l4proto udp ip6 daddr != ::1 fib daddr type local ct original zone set udp dport map @zones6
     }}
     chain zone_inbound {{ type filter hook prerouting priority -300; jump zones; }}
     chain zone_local {{ type filter hook output priority -300; jump zones; }}
     chain node_ports {{
+        jump dnat_services
         ip daddr != 127.0.0.0/8 fib daddr type local dnat ip to meta l4proto . th dport map @node_ports4
         ip6 daddr != ::1 fib daddr type local dnat ip6 to meta l4proto . th dport map @node_ports6
     }}
@@ -74,7 +80,10 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
     }}
     chain snat_to_domain {{
         type nat hook postrouting priority -199
+        ct status dnat ct mark & {HIDE_MARK} != 0 oifname != {{ {port}, "lo" }} masquerade
         oifname != {port} accept
+        ct mark & {HIDE_MARK} != 0 goto client_source
+        {sources}
         ct status & dnat == 0 accept
         meta iif != 0 goto client_source
         ip daddr @frontends4 goto client_source
@@ -87,7 +96,12 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
         type filter hook input priority 0
         iifname {port} udp dport {{ {vxlan}, {geneve} }} counter drop comment "tunnel packet from the domain"
         {invalid}
-        iifname {port} ct state new fib saddr oifname != {port} ct mark set ct mark | {REPLY_MARK}
+        iifname {port} ct state new jump mark_replies
+        meta l4proto udp ct direction original jump mark_replies
+    }}
+    chain mark_replies {{
+        iifname {port} fib saddr oifname != {port} ct mark set ct mark | {REPLY_MARK}
+        iifname != {port} ct mark & {REPLY_MARK} != 0 ct mark set ct mark ^ {REPLY_MARK}
     }}
     chain replies {{
         type route hook output priority -150
@@ -108,6 +122,25 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
 }}
 "#
     )
+}
+
+/// Forwarded clients of local backends keep their addresses. The host's own connections get the port's address in place of one
+/// that other hosts would refuse.
+fn transparent_sources(options: &HostOptions, own: &[IpAddr]) -> String {
+    let mut rules = String::new();
+    for name in ["ip", "ip6"].into_iter().filter(|_| options.is_transparent) {
+        let has_family = |address: &&IpAddr| family(address) == name;
+        if let Some(backends) = set(options.local_backends.iter().filter(has_family)) {
+            rules += &format!(
+                "ct status dnat {} {name} daddr {backends} snat {name} to {name} saddr;",
+                from_outside()
+            );
+        }
+        if let Some(known) = set(own.iter().chain(&options.addresses).filter(has_family)) {
+            rules += &format!("ct status & dnat == 0 meta iif 0 {name} saddr != {known} masquerade;");
+        }
+    }
+    rules
 }
 
 fn family(address: &IpAddr) -> &'static str {
@@ -134,15 +167,8 @@ fn translation(key: &NodePort, target: &SocketAddr) -> Option<String> {
     ))
 }
 
-/// A hash of the target that is the same in every release. It is never 0, the zone of untranslated flows.
 fn zone(key: &NodePort, target: &SocketAddr) -> Option<String> {
-    const PRIME: u32 = 65_521;
-    let zone = target
-        .to_string()
-        .bytes()
-        .fold(0, |hash, byte| (hash * 256 + u32::from(byte)) % PRIME)
-        + 1;
-    (key.protocol == ServiceProtocol::Udp).then(|| format!("{} : {zone}", key.port))
+    (key.protocol == ServiceProtocol::Udp).then(|| format!("{} : {}", key.port, zone_of(target)))
 }
 
 /// Uses the host's own address if possible, so that policies can tell the clients of its translated ports from the host's

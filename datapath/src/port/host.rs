@@ -96,9 +96,11 @@ impl HostPort {
             netlink.set_alias(&link, &format!("{ALIAS} host port")).await?;
         }
         set_ipv6(HOST_INTERFACE, "accept_ra", "0")?;
-        // Clients outside the domain arrive here with their own addresses.
-        let rp_filter = format!("/proc/sys/net/ipv4/conf/{HOST_INTERFACE}/rp_filter");
-        std::fs::write(&rp_filter, "2").map_err(Error::file("write", &rp_filter))?;
+        // Clients outside the domain arrive here with their own addresses. ARP requests must have the port's address.
+        for setting in ["rp_filter", "arp_announce"] {
+            let path = format!("/proc/sys/net/ipv4/conf/{HOST_INTERFACE}/{setting}");
+            std::fs::write(&path, "2").map_err(Error::file("write", &path))?;
+        }
         guest::configure(netlink, link.ifindex, &self.interface).await?;
         for gateway in &self.interface.gateways {
             route_replies(netlink, link.ifindex, *gateway).await?;

@@ -5,6 +5,7 @@ pub(crate) mod carrier;
 mod firewall;
 pub(crate) mod guest;
 pub(crate) mod host;
+mod host_services;
 mod iptables;
 pub(crate) mod process;
 pub(crate) mod provider;

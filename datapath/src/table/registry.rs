@@ -72,6 +72,8 @@ macro_rules! map_table {
                 vlans Vlan "VLANS": abi::vlan::VlanKey => abi::vlan::Vlan;
                 /// The interfaces and tags of provider networks and VLAN veths, shared by all domains.
                 vlan_exits VlanExit "VLAN_EXITS": u32 => abi::vlan::VlanExit;
+                /// The addresses that lead to the transparent host port.
+                host_addresses HostAddress "HOST_ADDRESSES": abi::nat::NatKey => abi::StationKey;
             }
             // Read and written through a field of `Maps`.
             state {

@@ -333,6 +333,10 @@ impl Startup<'_> {
         tasks.spawn_graceful("address release", |stop| address_release::run(endpoints.clone(), stop));
         tasks.spawn("timestamp correction", restamp::run(self.membership.clone()));
         tasks.spawn("connection pre-copy", precopy::run(endpoints.clone()));
+        tasks.spawn(
+            "the health ports",
+            services::health_ports::run(node.reconcile.directory.clone()),
+        );
         let (hold, held) = gateway::held::channel(sender.clone());
         tasks.spawn("DHCP and DNS", services::run(endpoints.clone(), punts, sender, hold));
         tasks.spawn("the gateway task", gateway::run(endpoints.clone(), monitor, nat, held));

@@ -136,6 +136,7 @@ impl Directory {
         let is_unchanged = |workload: &Workload| {
             matches!(update, Update::Change(change) if !change.endpoints.contains(&workload.name))
                 && id(&workload.name) == Some(workload.id)
+                && workload.port.binding != Binding::Host
         };
         content
             .workloads

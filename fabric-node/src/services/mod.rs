@@ -8,6 +8,7 @@ mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 pub(crate) mod health;
+pub(crate) mod health_ports;
 mod learning;
 mod metadata;
 mod queue;

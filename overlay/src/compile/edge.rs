@@ -197,7 +197,7 @@ fn frontend(
         address,
         network: Some(network.clone()),
         scope,
-        only_host: spec.backends.same_host.then_some(here),
+        only_host: (spec.backends.same_host && !(intercepts && spec.nodes.is_some())).then_some(here),
         client_host: Some(here),
     })
 }

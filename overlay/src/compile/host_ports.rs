@@ -36,7 +36,13 @@ pub(super) fn configure(ports: &mut BTreeMap<EndpointName, Port>, admitted: &End
     for (name, port) in ports.iter_mut().filter(|(_, it)| it.binding == Binding::Host) {
         let mut host = HostOptions {
             addresses: host_addresses(&admitted[name]).collect(),
-            node_ports: BTreeMap::new(),
+            is_transparent: admitted[name]
+                .endpoint_view
+                .spec
+                .binding
+                .as_ref()
+                .is_some_and(|binding| binding.transparent),
+            ..HostOptions::default()
         };
         for balancer in edge.balancers.values() {
             for frontend in balancer.own_frontends().filter(|it| it.scope.contains(&port.network)) {

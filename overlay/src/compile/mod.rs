@@ -11,6 +11,7 @@ mod edge;
 mod endpoints;
 mod evpn;
 mod host_ports;
+mod host_services;
 pub mod incremental;
 mod overlaps;
 pub(crate) mod policies;
@@ -78,6 +79,7 @@ fn compile_part(
     edge::add_routes(view, &edge, &mut routers, &mut report);
     let mut ports = ports(&admitted, &segments, &routers, here);
     host_ports::configure(&mut ports, &admitted, &edge);
+    host_services::configure(&mut ports, &edge, here);
     host_ports::add_routes(&admitted, &segments, &mut routers);
     chains::select(view, &admitted, &mut ports, &mut report);
     let steered = edge

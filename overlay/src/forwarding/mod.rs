@@ -6,6 +6,7 @@ pub mod chain;
 pub mod condition;
 mod condition_reason;
 pub mod edge;
+pub mod host_service;
 pub mod targets;
 mod workload;
 

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::chain::PortChains;
+use super::host_service::{HostService, Listener};
 use super::{FdbEntry, Forwarding};
 use crate::object::kinds::load_balancer::ServiceProtocol;
 use crate::object::kinds::metadata::{InstanceMetadata, MetadataService};
@@ -110,6 +111,14 @@ pub struct HostOptions {
     pub addresses: Vec<IpAddr>,
     /// The load balancer behind each node port.
     pub node_ports: BTreeMap<NodePort, SocketAddr>,
+    /// See `binding.transparent`.
+    pub is_transparent: bool,
+    /// The ports of load balancers with `nodes`. They take precedence over `node_ports`.
+    pub services: BTreeMap<Listener, HostService>,
+    /// The backends on this host that may see the addresses of forwarded clients.
+    pub local_backends: BTreeSet<IpAddr>,
+    /// The number of backends on this host, by `nodes.healthPort`.
+    pub health_ports: BTreeMap<u16, usize>,
 }
 
 /// A port on all of a host's addresses of one family.

@@ -168,6 +168,8 @@ pub const STATION_SECONDARY: u32 = 32;
 pub const STATION_SERVER: u32 = 256;
 /// `Station::flags`: it is a machine behind an external VTEP.
 pub const STATION_EXTERNAL: u32 = 512;
+/// `Port::flags`: a host port that may send to local endpoints from addresses outside the subnets.
+pub const PORT_TRANSPARENT: u32 = 1024;
 /// The daemon answers DHCP and router solicitations.
 pub const SEGMENT_DHCP: u32 = 4;
 /// The daemon answers DNS at the router's addresses.

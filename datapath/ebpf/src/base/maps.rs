@@ -101,6 +101,10 @@ pub static VLANS: HashMap<VlanKey, Vlan> = HashMap::with_max_entries(16_384, BPF
 #[map]
 pub static VLAN_EXITS: HashMap<u32, VlanExit> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 
+/// Domain, router and an address of this host, or zero → its transparent host port.
+#[map]
+pub static HOST_ADDRESSES: HashMap<NatKey, StationKey> = HashMap::with_max_entries(4096, BPF_F_NO_PREALLOC);
+
 /// VNI → its router's gateway.
 #[map]
 pub static GATEWAYS: Resizable<HashMap<u32, Gateway>> = Resizable(HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC));

@@ -41,6 +41,8 @@ pub struct Walk {
     pub moved: bool,
     /// The destination is a local station that shares addresses.
     pub to_sharer: bool,
+    /// A transparent host port sends from an address that the domain does not route to it.
+    pub relayed: bool,
     /// `key` holds this packet's tuple, and not that of an earlier one.
     pub parsed: bool,
     /// It is an ICMP error, and `request` holds the reverse of the quoted tuple.
@@ -227,7 +229,7 @@ impl Walk {
             self.nat.stateful,
         ) = (false, false, false, false);
         self.nat.tracked = false;
-        self.to_sharer = false;
+        (self.to_sharer, self.relayed) = (false, false);
         self.parsed = false;
         self.quotes = false;
         self.leg.then = leg::DELIVER;

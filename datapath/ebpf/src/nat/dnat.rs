@@ -3,7 +3,8 @@
 use datapath_common::Reason;
 use datapath_common::connection::State;
 use datapath_common::nat::{
-    Service, TRANSLATION_DEAD, TRANSLATION_FLOATING, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT,
+    Service, TRANSLATION_DEAD, TRANSLATION_FLOATING, TRANSLATION_RELAYED, TRANSLATION_REPLY, TRANSLATION_SERVICE,
+    TRANSLATION_SNAT,
 };
 
 use super::entries::{self, Found};
@@ -18,7 +19,7 @@ use crate::base::words::copy;
 use crate::conntrack::connection;
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
-use crate::stage::{answer, related};
+use crate::stage::{answer, host_port, related};
 
 /// Translates a packet from a workload, local or remote.
 #[inline(never)]
@@ -35,9 +36,14 @@ pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     }
     if !walk.nat.stateful && !walk.tunnelled() && may_open(walk) {
         let to = Ethernet::with(walk.flow.frame, 0).destination;
+        let flags = if host_port::is_forwarded(walk) {
+            TRANSLATION_RELAYED
+        } else {
+            0
+        };
         match balance::service(walk) {
-            Some(service) if same(mac_words(&service.router_mac), to) => open_service(walk, service)?,
-            _ if clashes(walk) => ports::keep_source(walk, 0)?,
+            Some(service) if !walk.relayed && same(mac_words(&service.router_mac), to) => open_service(walk, service)?,
+            _ if flags != 0 || clashes(walk) => ports::keep_source(walk, flags)?,
             _ => {}
         }
     }

@@ -4,7 +4,8 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::punt::{KIND_DNS, KIND_UNKNOWN_SOURCE};
 use datapath_common::{
-    LIMIT_SLOW, PORT_APPLIANCE, PORT_MOVED, PORT_STANDBY, Port, Reason, SLOT_FORWARD, Segment, slot,
+    LIMIT_SLOW, PORT_APPLIANCE, PORT_MOVED, PORT_STANDBY, PORT_TRANSPARENT, Port, ROUTE_CONNECTED, Reason,
+    SLOT_FORWARD, Segment, slot,
 };
 
 use super::finish::finish;
@@ -24,8 +25,8 @@ use crate::parse::{ip, transport};
 use crate::stage::group::{self, reserved, tagged};
 use crate::stage::martian::nameless;
 use crate::stage::provider::{self, is_provider};
-use crate::stage::server;
 use crate::stage::switch::segment_of;
+use crate::stage::{route, server};
 
 /// Called by `from_endpoint`.
 #[classifier]
@@ -147,14 +148,25 @@ fn sender(ifindex: u32, walk: &mut Walk) -> Result<&'static Port, Reason> {
 fn source(walk: &mut Walk, port: &Port, frame: &Ethernet) -> Result<Option<u8>, Reason> {
     let kind = icmp::kind6(&walk.ip);
     walk.source_vni = port.vni;
-    if !owns(walk, port.vni, frame.source) {
-        if !nameless(walk, frame, kind) {
+    let is_cacheable = walk.cache;
+    if !owns(walk, port.vni, frame.source) && !nameless(walk, frame, kind) {
+        let is_discovery = matches!(kind, Some(icmp::ROUTER_SOLICITATION..=icmp::REDIRECT6));
+        if port.flags & PORT_TRANSPARENT == 0 || is_discovery || !is_from_outside(walk) {
             return Err(Reason::SourceAddress);
         }
+        (walk.relayed, walk.cache) = (true, is_cacheable);
     }
     server::check(walk)?;
     match kind {
         Some(kind @ (icmp::NEIGHBOUR_SOLICITATION | icmp::NEIGHBOUR_ADVERTISEMENT)) => Ok(Some(kind)),
         _ => Ok(None),
     }
+}
+
+/// Whether the source lies outside the subnets of the sender's router.
+#[inline(never)]
+fn is_from_outside(walk: &Walk) -> bool {
+    let router = entry::source().map_or(0, |(_, segment)| segment.router);
+    router != 0
+        && route::lookup(router, &walk.key.source, walk.ip.v4()).is_none_or(|route| route.kind != ROUTE_CONNECTED)
 }

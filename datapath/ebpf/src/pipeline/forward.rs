@@ -79,6 +79,9 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
     {
         return Ok(Verdict::Pass);
     }
+    if walk.relayed && (diverted.is_some() || walk.flow.flags & FLOW_ENCAPSULATE != 0) {
+        return Err(Reason::SourceAddress);
+    }
     if let Some(verdict) = diverted {
         return Ok(verdict);
     }

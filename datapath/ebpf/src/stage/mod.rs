@@ -2,6 +2,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod group;
+pub(crate) mod host_port;
 pub(crate) mod martian;
 pub(crate) mod origin;
 pub(crate) mod provider;

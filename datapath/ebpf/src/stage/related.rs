@@ -4,6 +4,7 @@
 
 use datapath_common::{ConnectionKey, LIMIT_RELATED, Reason};
 
+use super::host_port;
 use crate::base::address;
 use crate::base::headers::{Fragment, Icmp, Ipv4, Ipv6, Udp, protocol};
 use crate::base::nat::reverse_into;
@@ -30,7 +31,11 @@ pub fn check(walk: &mut Walk) -> Result<(), Reason> {
         (walk.tuple.domain, walk.tuple.ports) = (walk.owner.domain, walk.nat.real_ports.rotate_left(16));
         walk.tuple.protocol |= walk.flow.zone;
     }
-    if !(walk.nat.inbound || concerned(walk) || walk.tunnelled() && walk.arrival.provider != 0) {
+    if !(walk.nat.inbound
+        || host_port::is_on_path(walk)
+        || concerned(walk)
+        || walk.tunnelled() && walk.arrival.provider != 0)
+    {
         return Err(Reason::Unrelated);
     }
     if !quoted(walk) {

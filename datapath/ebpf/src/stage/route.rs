@@ -6,8 +6,8 @@ use datapath_common::{
     ROUTE_BLACKHOLE, ROUTE_CONNECTED, ROUTE_GATEWAY, ROUTE_VIA, Reason, Route, RouteKey, Segment, Station, slot,
 };
 
-use super::answer;
 use super::switch::segment_of;
+use super::{answer, host_port};
 use crate::base::entry;
 use crate::base::maps::ROUTES;
 use crate::base::owner::{family, mac_words, neighbour, next_hop, prefix, same, station};
@@ -44,7 +44,11 @@ pub fn route(walk: &mut Walk, port: &Port, segment: &Segment) -> Result<Option<&
     if own(walk, port.vni, route) {
         return addressed(walk).map(|()| None);
     }
-    if link_local(&walk.key.source, v4) || link_local(&walk.key.destination, v4) {
+    let is_fixed = route.is_some_and(|route| route.kind == ROUTE_CONNECTED || route.kind == ROUTE_BLACKHOLE);
+    if !is_fixed && walk.ip.ttl > 1 && to_host_port(walk).is_some() {
+        return arrive(walk, port).map(Some);
+    }
+    if !walk.relayed && link_local(&walk.key.source, v4) || link_local(&walk.key.destination, v4) {
         return Err(Reason::Unroutable);
     }
     if walk.ip.ttl <= 1 {
@@ -59,6 +63,14 @@ pub fn route(walk: &mut Walk, port: &Port, segment: &Segment) -> Result<Option<&
     }
     next_station(walk, route)?;
     arrive(walk, port).map(Some)
+}
+
+#[inline(always)]
+fn to_host_port(walk: &mut Walk) -> Option<()> {
+    let station = *host_port::receiver(walk)?;
+    enter(walk, station.vni).ok()?;
+    next(walk, station.vni, station.mac);
+    Some(())
 }
 
 /// Records the segment and the MAC address that a route leads to.

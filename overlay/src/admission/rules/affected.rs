@@ -30,7 +30,7 @@ pub(super) fn balancers<'a>(
             Kind::LoadBalancer => {
                 for spec in [before, after].iter().filter_map(|it| it.balancers.get(name)) {
                     addresses.extend(spec.all_addresses());
-                    node_ports.extend(spec.ports.iter().filter_map(|it| it.node_port));
+                    node_ports.extend(spec.node_ports().map(|(_, port)| port));
                 }
             }
             Kind::SecurityPolicy | Kind::Function | Kind::Chain => {}
@@ -44,7 +44,7 @@ pub(super) fn balancers<'a>(
     addresses.extend(claimed.map(|((_, address), _)| *address));
     let shares = |spec: &LoadBalancerSpec| {
         let mut used = spec.all_addresses().chain(spec.backends.addresses.iter().copied());
-        let mut ports = spec.ports.iter().filter_map(|it| it.node_port);
+        let mut ports = spec.node_ports().map(|(_, port)| port);
         spec.extends
             .as_ref()
             .is_some_and(|base| given.contains(&(Kind::LoadBalancer, base)))

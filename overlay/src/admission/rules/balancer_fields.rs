@@ -6,6 +6,7 @@ use crate::object::LoadBalancerSpec;
 use crate::object::load_balancer::{Affinity, HealthCheckType};
 
 const PATH_MAX: usize = 1024;
+const NOT_WITH_NODES: Fault = Fault::Field("it cannot be combined with `nodes`");
 
 pub(super) fn check(spec: &LoadBalancerSpec) -> Checked {
     require(
@@ -33,7 +34,13 @@ pub(super) fn check(spec: &LoadBalancerSpec) -> Checked {
         "spec.affinityTimeout",
         Fault::Field("it requires `affinity: clientAddress`"),
     )?;
+    require(
+        spec.backends.terminating.is_empty() || spec.nodes.as_ref().is_some_and(|nodes| nodes.local),
+        "spec.backends.terminating",
+        Fault::Field("it requires `nodes.local`"),
+    )?;
     let Some(check) = &spec.health_check else { return Ok(()) };
+    require(spec.nodes.is_none(), "spec.healthCheck", NOT_WITH_NODES)?;
     require(
         spec.backends.external.is_empty(),
         "spec.healthCheck",
@@ -64,12 +71,18 @@ pub(super) fn check_extension(spec: &LoadBalancerSpec, base: &LoadBalancerSpec) 
         "spec.extends",
         Fault::Field("it must name a load balancer that has addresses"),
     )?;
+    require(
+        spec.health_check.is_none() || base.nodes.is_none(),
+        "spec.healthCheck",
+        NOT_WITH_NODES,
+    )?;
     for (path, is_set) in [
         ("spec.addresses", !spec.addresses.is_empty()),
         ("spec.intercept", !spec.intercept.is_empty()),
         ("spec.network", spec.network.is_some()),
         ("spec.sourceRanges", !spec.source_ranges.is_empty()),
         ("spec.affinity", spec.affinity.is_some()),
+        ("spec.nodes", spec.nodes.is_some()),
         (
             "spec.ports.nodePort",
             spec.ports.iter().any(|port| port.node_port.is_some()),

@@ -377,7 +377,7 @@ impl<'a> Rules<'a> {
                 }
             }
         }
-        for (protocol, port) in spec.ports.iter().filter_map(|it| Some((it.protocol, it.node_port?))) {
+        for (protocol, port) in spec.node_ports() {
             if let Some(other) = self.node_ports.insert((protocol, port), name) {
                 return Err(("spec.ports", Fault::NodePortTaken(port.get(), other.clone())));
             }

@@ -155,7 +155,15 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 .ports
                 .iter()
                 .filter_map(|it| Some(json!((it.protocol, it.node_port?))));
-            vec![("spec.ports.nodePort", node_ports.collect())]
+            let ports = Vec::from_iter(it.ports.iter().map(|port| (port.protocol, port.port)));
+            let nodes = it.nodes.as_ref().map(|nodes| (nodes, &it.intercept, ports));
+            vec![
+                ("spec.ports.nodePort", node_ports.collect()),
+                (
+                    "spec.nodes, or the ports and intercepted addresses beside it",
+                    json!(nodes),
+                ),
+            ]
         }
         Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) => Vec::new(),
     };

@@ -160,6 +160,7 @@ impl IncrementalState {
         }
         self.forwarding.ports.extend(compiled.ports);
         self.forwarding.edge.members.extend(compiled.edge.members);
+        super::host_services::configure(&mut self.forwarding.ports, &self.forwarding.edge, self.here);
         self.forwarding.routers = compiled.routers;
         self.forwarding.chains = compiled.chains;
         for (at, station) in compiled.stations {

@@ -36,6 +36,7 @@ impl Spec {
         match self {
             Self::Network(spec) if !spec.evpn.as_ref()?.dhcp_servers.is_empty() => Some("evpn.dhcpServers"),
             Self::Endpoint(spec) if spec.binding.as_ref()?.fixed_node().is_none() => Some("binding without node"),
+            Self::Endpoint(spec) if spec.binding.as_ref()?.transparent => Some("binding.transparent"),
             Self::LoadBalancer(spec) if !spec.backends.external.is_empty() => Some("backends.external"),
             Self::LoadBalancer(spec) if spec.backends.weight.is_some() => Some("backends.weight"),
             Self::LoadBalancer(spec) if !spec.backends.topology_keys.is_empty() => Some("backends.topologyKeys"),

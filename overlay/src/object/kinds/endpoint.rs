@@ -104,6 +104,9 @@ pub struct NodeBinding {
     /// Makes the endpoint that node's host port, as `endpoint attach --host` does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host: bool,
+    /// With `host`: the host's endpoints reach all of its addresses, and see the addresses of the clients that it forwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub transparent: bool,
 }
 
 impl NodeBinding {

@@ -56,6 +56,9 @@ pub struct LoadBalancerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub affinity_timeout: Option<AffinityTimeout>,
+    /// How hosts with a host port serve it. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<NodeService>,
     /// How backends are checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_check: Option<HealthCheck>,
@@ -67,6 +70,19 @@ pub struct LoadBalancerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub owner: Option<Label>,
+}
+
+/// How hosts serve a load balancer's node ports and intercepted addresses. `sameHost` does not apply to those.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct NodeService {
+    /// Clients from outside reach only the receiving host's backends. With a transparent host port, they keep their addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+    /// A port on which each host answers HTTP requests with 200 if it has a backend, and otherwise with 503.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub health_port: Option<PortNumber>,
 }
 
 /// A port of a load balancer.
@@ -116,6 +132,10 @@ pub struct Backends {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub draining: Bounded<Label, 256>,
+    /// With `nodes.local`: addresses that a host uses only while it has no other backend, and that `healthPort` does not count.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub terminating: Bounded<IpAddr, 128>,
     /// Clients of the internal addresses reach only the backends on their own host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_host: bool,
@@ -198,6 +218,7 @@ impl Definition for LoadBalancerSpec {
         Field::new(10, "extends").since(8),
         Field::new(11, "sourceRanges").since(8),
         Field::new(12, "affinityTimeout").since(8),
+        Field::new(13, "nodes").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("ADDRESSES", Cell::ServiceAddresses),
@@ -217,6 +238,18 @@ impl LoadBalancerSpec {
     /// Its own addresses, then the intercepted ones.
     pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses.iter().chain(&*self.intercept).copied()
+    }
+
+    /// The ports that it opens on the hosts.
+    pub(crate) fn node_ports(&self) -> impl Iterator<Item = (ServiceProtocol, PortNumber)> {
+        let health = self
+            .nodes
+            .as_ref()
+            .and_then(|nodes| Some((ServiceProtocol::Tcp, nodes.health_port?)));
+        self.ports
+            .iter()
+            .filter_map(|port| Some((port.protocol, port.node_port?)))
+            .chain(health)
     }
 
     /// Whether its internal addresses may be in this network.
