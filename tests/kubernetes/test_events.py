@@ -32,12 +32,6 @@ class Events(Case):
         self.await_warning(service, "SCTP")
         self.assert_works(service)
 
-    def test_local_traffic_policies(self):
-        for field in "internalTrafficPolicy", "externalTrafficPolicy":
-            service = self.service(field.lower(), type="NodePort", **{field: "Local"})
-            self.await_warning(service, field)
-            self.assert_works(service)
-
     def test_exhausted_pool(self):
         services = [self.service(f"pool{number}", type="LoadBalancer") for number in range(17)]
         poll(lambda: any(is_warned(service, "pool") for service in services), lab.DEADLINE)

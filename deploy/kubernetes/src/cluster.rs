@@ -62,7 +62,10 @@ pub(crate) struct Node {
     pub(crate) reference: ObjectReference,
     /// The name of its Fabric node.
     pub(crate) host: String,
+    /// The addresses that the domain routes to it.
     pub(crate) addresses: BTreeSet<IpAddr>,
+    /// Its `ExternalIP`s in families that also have an `InternalIP`. They may belong to a NAT device in front of the node.
+    pub(crate) external: BTreeSet<IpAddr>,
     pub(crate) zone: Option<String>,
     /// A former network or a cloud controller has set the condition that keeps pods away.
     pub(crate) is_network_unavailable: bool,
@@ -259,13 +262,19 @@ pub(crate) fn reference(object: &impl Resource<DynamicType = ()>) -> ObjectRefer
 fn node(node: &core::Node) -> Node {
     let name = node.name_any();
     let addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
-    let addresses = addresses.filter(|it| it.type_.ends_with("IP"));
+    let [internal, external] = ["InternalIP", "ExternalIP"].map(|kind| {
+        let of_kind = addresses.clone().filter(|address| address.type_ == kind);
+        BTreeSet::<IpAddr>::from_iter(of_kind.filter_map(|address| address.address.parse().ok()))
+    });
+    let has_internal = |address: &IpAddr| internal.iter().any(|other| other.is_ipv4() == address.is_ipv4());
+    let (external, sole): (BTreeSet<_>, _) = external.into_iter().partition(has_internal);
     let host = node.annotations().get(NODE_LABEL).map(String::as_str);
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
         reference: reference(node),
         host: host.or(name.split('.').next()).unwrap_or_default().to_owned(),
-        addresses: addresses.filter_map(|it| it.address.parse().ok()).collect(),
+        addresses: &internal | &sole,
+        external,
         zone: node.labels().get("topology.kubernetes.io/zone").cloned(),
         is_network_unavailable: conditions
             .any(|condition| condition.type_ == NETWORK_UNAVAILABLE && condition.status == "True"),

@@ -140,6 +140,11 @@ impl Domain {
         self.gateway().map(pool).unwrap_or_default()
     }
 
+    pub(crate) fn network_of(&self, address: IpAddr) -> Option<&String> {
+        let has_address = |network: &&Stored| network.prefixes("subnets").any(|subnet| subnet.contains(&address));
+        self.all("Network").find(has_address).map(|network| &network.id.name)
+    }
+
     pub(crate) fn subnets(&self) -> Vec<IpNet> {
         self.all("Network").flat_map(|it| it.prefixes("subnets")).collect()
     }

@@ -67,8 +67,21 @@ pub(crate) fn published(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|it| it.ip.as_ref()?.parse().ok()).collect()
 }
 
-pub(crate) fn external_ips(spec: &ServiceSpec) -> impl Iterator<Item = IpAddr> {
-    spec.external_ips.iter().flatten().filter_map(|it| it.parse().ok())
+/// The addresses that others have chosen: `externalIPs`, and those from another controller unless it proxies the traffic.
+pub(crate) fn external_ips(cluster: &Cluster, service: &Service) -> Vec<IpAddr> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let status = service.status.as_ref().filter(|_| balanced(cluster, service).is_none());
+    let ingress = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let direct = ingress
+        .into_iter()
+        .flatten()
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+    let texts = spec
+        .external_ips
+        .iter()
+        .flatten()
+        .chain(direct.filter_map(|ingress| ingress.ip.as_ref()));
+    texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 /// One family of a Service.
@@ -93,7 +106,12 @@ struct Usage<'a> {
 impl<'a> Usage<'a> {
     /// Takes the Service's ports on an address, if all are free or its own.
     fn claim(&mut self, address: IpAddr, name: &'a Name, spec: &'a ServiceSpec) -> bool {
-        if !self.pool.iter().any(|it| it.contains(&address)) || self.reserved.contains(&address) {
+        self.pool.iter().any(|prefix| prefix.contains(&address)) && self.claim_anywhere(address, name, spec)
+    }
+
+    /// The same for an address that may lie outside the pool.
+    fn claim_anywhere(&mut self, address: IpAddr, name: &'a Name, spec: &'a ServiceSpec) -> bool {
+        if self.reserved.contains(&address) {
             return false;
         }
         let wanted = spec
@@ -131,10 +149,10 @@ pub fn assign(cluster: &mut Cluster) {
         for (spec, address) in service
             .spec
             .iter()
-            .flat_map(|spec| external_ips(spec).map(move |it| (spec, it)))
+            .flat_map(|spec| external_ips(cluster, service).into_iter().map(move |it| (spec, it)))
         {
             if cluster.external_ips.get(name).is_some_and(|it| it.contains(&address)) {
-                usage.claim(address, name, spec);
+                usage.claim_anywhere(address, name, spec);
             }
         }
     }
@@ -143,8 +161,8 @@ pub fn assign(cluster: &mut Cluster) {
         let claimed = service
             .spec
             .iter()
-            .flat_map(|spec| external_ips(spec).map(move |it| (it, spec)));
-        let claimed = claimed.filter(|(address, spec)| usage.claim(*address, name, spec));
+            .flat_map(|spec| external_ips(cluster, service).into_iter().map(move |it| (it, spec)));
+        let claimed = claimed.filter(|(address, spec)| usage.claim_anywhere(*address, name, spec));
         served.insert(name.clone(), claimed.map(|(address, _)| address).collect());
     }
     for it in requests.iter_mut().filter(|it| it.address.is_none()) {
@@ -176,8 +194,7 @@ pub fn assign(cluster: &mut Cluster) {
 
 /// The Services that want addresses of the pool, oldest first, so that a new one displaces none.
 fn external_services(cluster: &Cluster) -> Vec<(&Name, &Service)> {
-    let is_external =
-        |it: &Service| balanced(cluster, it).is_some() || it.spec.iter().flat_map(external_ips).next().is_some();
+    let is_external = |it: &Service| balanced(cluster, it).is_some() || !external_ips(cluster, it).is_empty();
     let mut services = Vec::from_iter(cluster.services.iter().filter(|(_, it)| is_external(it)));
     services.sort_by_key(|(_, it)| &it.metadata.creation_timestamp);
     services

@@ -15,6 +15,7 @@ use crate::names::{NODE_LABEL, ZONE_LABEL};
 
 /// The addresses' share of one object's size.
 const GROUP_BYTES: usize = 8 * 1024;
+const TERMINATING_MAX: usize = 128;
 /// A load balancer needs addresses or a selector, so one without backends selects a label that no endpoint has.
 const NO_BACKEND_LABEL: &str = "kube.fabric/no-backend";
 
@@ -138,6 +139,16 @@ pub(super) fn topology_keys(slices: &[&EndpointSlice]) -> Vec<&'static str> {
     let by_node = hints.iter().all(|hint| hint.for_nodes.is_some()).then_some(NODE_LABEL);
     let by_zone = hints.iter().all(|hint| hint.for_zones.is_some()).then_some(ZONE_LABEL);
     by_node.into_iter().chain(by_zone).collect()
+}
+
+/// The terminating backends that still serve, as many as a load balancer takes.
+pub(super) fn terminating(slices: &[&EndpointSlice]) -> BTreeSet<IpAddr> {
+    let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+    let draining = endpoints.filter(|endpoint| !is_ready(endpoint) && is_draining(endpoint));
+    draining
+        .filter_map(|endpoint| endpoint.addresses.first()?.parse().ok())
+        .take(TERMINATING_MAX)
+        .collect()
 }
 
 fn is_ready(endpoint: &Endpoint) -> bool {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use super::service::PORTS_MAX;
+use super::service::{ADDRESSES_MAX, PORTS_MAX};
 use super::{Rendered, backends};
 use crate::cluster::Cluster;
 use crate::domain::{Id, LOAD_BALANCER};
@@ -17,7 +17,6 @@ use crate::pod::Pod;
 
 /// The cluster version that has `intercept`.
 pub(crate) const SINCE: u16 = 8;
-const ADDRESSES_MAX: usize = 8;
 
 pub(super) fn render(cluster: &Cluster, key: &str) -> Option<Rendered> {
     let pod = cluster.pods.get(key).filter(|_| !cluster.is_before_version_8)?;
@@ -25,7 +24,7 @@ pub(super) fn render(cluster: &Cluster, key: &str) -> Option<Rendered> {
     let endpoints = cluster.domain.endpoints_of(key);
     let own = BTreeSet::from_iter(endpoints.flat_map(|it| it.status.addresses.iter().copied()));
     for (host_ip, ports) in ports_by_address(pod) {
-        let addresses = Vec::from_iter(node.addresses.iter().filter(|it| match host_ip {
+        let addresses = Vec::from_iter(node.addresses.union(&node.external).filter(|it| match host_ip {
             Some(only) if only.is_unspecified() => only.is_ipv4() == it.is_ipv4(),
             Some(only) => only == **it,
             None => true,

@@ -24,6 +24,9 @@ pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
         "allowedAddresses": node.addresses,
         "binding": {"node": node.host, "host": true},
     });
+    if !cluster.is_before_version_8 {
+        endpoint["binding"]["transparent"] = true.into();
+    }
     if let Some(zone) = &node.zone {
         endpoint["labels"][ZONE_LABEL] = json!(zone);
     }
@@ -32,7 +35,13 @@ pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     // Forwarded clients have the node's own address, so only that of the host port is admitted. In a family in which the
     // node has no address, they have the host port's.
     let own = addresses(cluster, name).iter().copied();
-    let all = Vec::from_iter(node.addresses.iter().copied().chain(own.clone()).map(IpNet::from));
+    let all = Vec::from_iter(
+        node.addresses
+            .union(&node.external)
+            .copied()
+            .chain(own.clone())
+            .map(IpNet::from),
+    );
     let own = own.filter(|own| node.addresses.iter().any(|it| it.is_ipv4() == own.is_ipv4()));
     let own = Vec::from_iter(own.map(IpNet::from));
     let policy = json!({

@@ -15,8 +15,9 @@ use crate::cluster::{Cluster, Name};
 use crate::domain::{Id, LOAD_BALANCER};
 use crate::{names, pool};
 
-/// Fabric's limit for one load balancer.
+/// Fabric's limits for one load balancer.
 pub(super) const PORTS_MAX: usize = 64;
+pub(super) const ADDRESSES_MAX: usize = 8;
 /// Names another implementation of the Service.
 const PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 
@@ -32,12 +33,16 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
         .filter(|spec| !pool::cluster_ips(spec).is_empty())?;
     let mut rendered = Rendered::default();
     rendered.problems.extend(unsupported(cluster, service, spec));
-    let addresses = addresses(renderer, name, spec, &mut rendered.problems);
+    let addresses = addresses(renderer, name, service, spec, &mut rendered.problems);
     let ranges = pool::source_ranges(service);
-    let assigned = cluster.assigned.get(name).filter(|_| !ranges.is_empty());
+    let assigned = cluster
+        .assigned
+        .get(name)
+        .cloned()
+        .unwrap_or_else(|| pool::published(service));
     let (restricted, open): (Vec<_>, Vec<_>) = addresses
         .into_iter()
-        .partition(|address| assigned.is_some_and(|assigned| assigned.contains(address)));
+        .partition(|address| !ranges.is_empty() && assigned.contains(address));
     for (addresses, is_restricted) in [(open, false), (restricted, true)] {
         if addresses.is_empty() {
             continue;
@@ -47,7 +52,19 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
             slices.filter(|slice| addresses.iter().any(|address| slice.address_type == family(address))),
         );
         let mut settings = settings(cluster, spec, &slices);
-        settings["addresses"] = json!(addresses);
+        let (foreign, own): (Vec<_>, Vec<_>) = addresses
+            .into_iter()
+            .partition(|address| is_foreign(cluster, spec, *address));
+        settings["addresses"] = json!(own);
+        if !foreign.is_empty() {
+            settings["intercept"] = json!(foreign);
+            // `network` also confines the cluster addresses.
+            let network = own.first().and_then(|address| cluster.domain.network_of(*address));
+            settings["network"] = json!(network.unwrap_or(&cluster.domain.network));
+        }
+        if !foreign.is_empty() || !is_restricted && needs_nodes(spec) && !cluster.is_before_version_8 {
+            add_nodes(&mut settings, spec, &slices);
+        }
         if is_restricted {
             settings["sourceRanges"] = json!(ranges);
         }
@@ -57,10 +74,37 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
                 1 => String::new(),
                 _ => format!("-{position}"),
             };
+            let mut settings = settings.clone();
+            if let (Some(port), Some(nodes), "") = (spec.health_check_node_port, settings.get_mut("nodes"), &*suffix) {
+                nodes["healthPort"] = port.into();
+            }
             add_balancers(renderer, name, &suffix, &settings, &ports, &mut rendered);
         }
     }
     Some(rendered)
+}
+
+/// Whether the nodes must do more than forward their node ports to the cluster address.
+fn needs_nodes(spec: &ServiceSpec) -> bool {
+    let policies = [&spec.internal_traffic_policy, &spec.external_traffic_policy];
+    spec.health_check_node_port.is_some()
+        || has_node_ports(spec) && policies.iter().any(|policy| is_local(policy.as_deref()))
+}
+
+fn add_nodes(settings: &mut Value, spec: &ServiceSpec, slices: &[&EndpointSlice]) {
+    settings["nodes"] = json!({});
+    if is_local(spec.external_traffic_policy.as_deref()) {
+        settings["nodes"]["local"] = true.into();
+        let terminating = backends::terminating(slices);
+        if !terminating.is_empty() {
+            settings["backends"]["terminating"] = json!(terminating);
+        }
+    }
+}
+
+/// Whether something other than Fabric brings the address's traffic to the nodes.
+fn is_foreign(cluster: &Cluster, spec: &ServiceSpec, address: IpAddr) -> bool {
+    !pool::cluster_ips(spec).contains(&address) && !cluster.domain.pool().iter().any(|prefix| prefix.contains(&address))
 }
 
 /// The fields that choose among the backends.
@@ -77,7 +121,7 @@ fn settings(cluster: &Cluster, spec: &ServiceSpec, slices: &[&EndpointSlice]) ->
         }
     }
     let keys = backends::topology_keys(slices);
-    if is_same_host(spec) {
+    if is_same_host(cluster, spec) {
         settings["backends"]["sameHost"] = true.into();
     } else if !keys.is_empty() && !cluster.is_before_version_8 {
         settings["backends"]["topologyKeys"] = keys.into();
@@ -93,7 +137,7 @@ fn port_sets<'a>(
 ) -> Vec<Vec<Port<'a>>> {
     let mut sets = Vec::<Vec<Port<'_>>>::new();
     for port in spec.ports.iter().flatten().filter(|port| !is_sctp(port)) {
-        let port = Port::new(renderer, slices, port, is_same_host(spec), problems);
+        let port = Port::new(renderer, slices, port, is_same_host(renderer.cluster, spec), problems);
         match sets
             .iter_mut()
             .find(|set| set.len() < PORTS_MAX && set[0].has_same_backends(&port))
@@ -157,29 +201,25 @@ fn unsupported(cluster: &Cluster, service: &Service, spec: &ServiceSpec) -> impl
     let checks = [
         (spec.ports.iter().flatten().any(is_sctp), "SCTP ports are not served"),
         (
-            is_local(spec.internal_traffic_policy.as_deref()) && !is_same_host(spec),
-            "internalTrafficPolicy Local is treated as Cluster, because the Service has node ports for all backends",
+            is_local(spec.internal_traffic_policy.as_deref()) && !is_same_host(cluster, spec),
+            "internalTrafficPolicy Local beside node ports needs Fabric's cluster version 8, so it is treated as Cluster",
         ),
         (
-            is_local(spec.external_traffic_policy.as_deref()) && has_node_ports(spec),
-            "externalTrafficPolicy Local: clients keep their addresses at an external address, but not at a node port, and healthCheckNodePort is not served",
+            cluster.is_before_version_8 && is_local(spec.external_traffic_policy.as_deref()) && has_node_ports(spec),
+            "externalTrafficPolicy Local needs Fabric's cluster version 8 at node ports, so they hide the client",
         ),
         (
             cluster.is_before_version_8 && pool::balanced(cluster, service).is_some() && pool::is_restricted(service),
             "loadBalancerSourceRanges needs Fabric's cluster version 8, so no external address is assigned",
         ),
-        (
-            pool::balanced(cluster, service).is_none() && !pool::published(service).is_empty(),
-            "nodes do not serve another controller's address; it must forward to the node ports",
-        ),
     ];
     checks.into_iter().filter(|it| it.0).map(|it| it.1.to_owned())
 }
 
-/// Node ports lead to the cluster address, so they must agree to local backends.
-fn is_same_host(spec: &ServiceSpec) -> bool {
+/// Without `nodes`, node ports lead to the cluster address, so they must agree to local backends.
+fn is_same_host(cluster: &Cluster, spec: &ServiceSpec) -> bool {
     is_local(spec.internal_traffic_policy.as_deref())
-        && (is_local(spec.external_traffic_policy.as_deref()) || !has_node_ports(spec))
+        && (!cluster.is_before_version_8 || is_local(spec.external_traffic_policy.as_deref()) || !has_node_ports(spec))
 }
 
 fn is_local(policy: Option<&str>) -> bool {
@@ -191,7 +231,13 @@ fn has_node_ports(spec: &ServiceSpec) -> bool {
 }
 
 /// The cluster addresses come first, because node ports lead to the first address of their family.
-fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems: &mut Problems) -> Vec<IpAddr> {
+fn addresses(
+    renderer: &Renderer<'_>,
+    name: &Name,
+    service: &Service,
+    spec: &ServiceSpec,
+    problems: &mut Problems,
+) -> Vec<IpAddr> {
     let mut addresses = pool::cluster_ips(spec);
     if let Some(assigned) = renderer.cluster.assigned.get(name) {
         for missing in addresses
@@ -213,15 +259,29 @@ fn addresses(renderer: &Renderer<'_>, name: &Name, spec: &ServiceSpec, problems:
         }
         addresses.extend(assigned);
     }
-    let served = renderer.cluster.external_ips.get(name);
-    for address in pool::external_ips(spec) {
-        if !served.is_some_and(|it| it.contains(&address)) {
-            problems.insert(format!(
-                "the external IP {address} is not served: it is not in the gateway's pool, or one of its ports is in use"
-            ));
-        } else if !addresses.contains(&address) {
+    let (cluster, mut intercepted) = (renderer.cluster, 0);
+    for address in pool::external_ips(cluster, service) {
+        let is_foreign = is_foreign(cluster, spec, address);
+        let why = if addresses.contains(&address) {
+            continue;
+        } else if !cluster
+            .external_ips
+            .get(name)
+            .is_some_and(|served| served.contains(&address))
+        {
+            "it or one of its ports is in use"
+        } else if is_foreign && cluster.is_before_version_8 {
+            "it is not in the gateway's pool, and others need Fabric's cluster version 8"
+        } else if address.is_loopback() || cluster.domain.network_of(address).is_some() {
+            "it is a loopback address, or in a subnet of the domain"
+        } else if is_foreign && intercepted == ADDRESSES_MAX {
+            "a Service can have only 8 addresses outside the gateway's pool"
+        } else {
+            intercepted += usize::from(is_foreign);
             addresses.push(address);
-        }
+            continue;
+        };
+        problems.insert(format!("the external IP {address} is not served: {why}"));
     }
     addresses
 }

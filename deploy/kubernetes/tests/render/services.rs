@@ -253,15 +253,7 @@ fn unsupported_settings_are_reported_and_the_rest_is_served() {
             "{ports: [{name: http, port: 80}, {name: s, port: 9, protocol: SCTP}]}",
             "SCTP",
         ),
-        (
-            "{internalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
-            "internalTrafficPolicy",
-        ),
-        (
-            "{externalTrafficPolicy: Local, ports: [{name: http, port: 80, nodePort: 30080}]}",
-            "externalTrafficPolicy",
-        ),
-        ("{externalIPs: [198.51.100.1]}", "not in the gateway's pool"),
+        ("{externalIPs: [10.244.9.9]}", "in a subnet of the domain"),
     ] {
         let mut site = site();
         site.set(&service("web", 1, extra));
@@ -394,4 +386,27 @@ fn an_edited_service_does_not_take_anothers_external_ip() {
         site.model().servers(OUTSIDE, "203.0.113.17", "tcp/80"),
         "10.244.0.11:80"
     );
+}
+
+#[test]
+fn local_policies_and_addresses_outside_the_pool_are_served() {
+    let ports = "externalIPs: [198.51.100.1], ports: [{name: http, port: 80, nodePort: 30080}]";
+    for policy in [
+        "internalTrafficPolicy: Local",
+        "externalTrafficPolicy: Local, healthCheckNodePort: 30081",
+    ] {
+        let mut site = site();
+        site.set(&service("web", 1, &format!("{{{policy}, {ports}}}")));
+        site.set(&slice(
+            "a",
+            "[{name: http, port: 8080}]",
+            "[{addresses: [10.244.0.11]}]",
+        ));
+        assert_eq!(site.problems(), "", "{policy}");
+        assert_eq!(
+            site.model().servers(CLIENT, "198.51.100.1", "tcp/80"),
+            "10.244.0.11:8080",
+            "{policy}"
+        );
+    }
 }
