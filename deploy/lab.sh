@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
-    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,servers,demo} vlan vlan/demo; do
+    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,reference,servers,demo} vlan vlan/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -39,6 +39,7 @@ usage: lab.sh [--id LAB] COMMAND
   kubernetes                              apply a Deployment, a Service and a NetworkPolicy, and use them from outside Kubernetes;
                                           uses the lab if it is up, otherwise a temporary one; needs micromamba
   kubernetes up                           start Kubernetes with the nodes fab1 and fab2; makes a lab if none is up
+  kubernetes reference                    the same with kube-proxy and the plugin ptp in Fabric's place
   kubernetes kubectl ARGUMENT…            run kubectl, as admin; the only image is localhost/busybox:lab
   kubernetes stop|kill|start NODE         SIGTERM, SIGKILL or start its fabric-kube controller
   kubernetes reset NODE                   kill its kubelet, containerd and pods without CNI DEL, and start the node again

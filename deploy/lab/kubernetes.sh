@@ -10,11 +10,11 @@ lab_kubernetes() {
     kube=$(state)/kubernetes kube_tools=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/kubernetes
     (($# == 0)) || shift
     case $command in
-        demo | up) no_more "kubernetes $command takes no argument" "$@" ;;
+        demo | up | reference) no_more "kubernetes $command takes no argument" "$@" ;;
         kubectl | start | stop | kill | reset)
             has_kubernetes || die "lab '$lab_id' has no Kubernetes; start it with: $(script) kubernetes up"
             ;;
-        *) usage_error "kubernetes takes up, kubectl, stop, kill, start, reset or nothing, not $command" ;;
+        *) usage_error "kubernetes takes up, reference, kubectl, stop, kill, start, reset or nothing, not $command" ;;
     esac
     "kubernetes_$command" "$@"
 }
@@ -27,6 +27,7 @@ is_kube_node() {
     has_kubernetes && [[ " ${KUBE_NODES[*]} " == *" $1 "* ]]
 }
 
+# kubernetes_up [FUNCTION]: the function prepares the pod network.
 kubernetes_up() {
     local host plugins
     ! has_kubernetes || die "lab '$lab_id' already has Kubernetes; remove the lab with: $(script) down"
@@ -42,10 +43,13 @@ kubernetes_up() {
     plugins=$(build_kube)
     mkdir "$kube"
     link_kube_plugins "$plugins"
-    make_kube_domain
+    for host in fab1 fab2 fab3; do
+        in_workload "$host" ip address replace "$(host_address6 "$host")/64" dev eth0 nodad
+    done
+    "${1:-make_kube_domain}"
     say "starting etcd and the control plane on fab1"
     start_control_plane
-    say "starting fabric-kube, containerd and kubelet on ${KUBE_NODES[*]}"
+    say "starting containerd and kubelet on ${KUBE_NODES[*]}"
     start_kube_nodes
     trap - EXIT
 }
@@ -64,10 +68,6 @@ build_kube() {
 }
 
 make_kube_domain() {
-    local host
-    for host in fab1 fab2 fab3; do
-        in_workload "$host" ip address replace "$(host_address6 "$host")/64" dev eth0 nodad
-    done
     exists outside || make_outside_segment
     in_workload outside ip address replace 2001:db8:e::1/64 dev br0 nodad
     say "applying deploy/examples/kubernetes.yaml on fab1"

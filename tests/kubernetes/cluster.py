@@ -17,6 +17,7 @@ from lab import eventually
 
 DOMAIN = "k8s"
 FOLDER = lab.STATE / "kubernetes"
+IS_REFERENCE = (FOLDER / "kube-proxy.yaml").exists()
 IMAGE = "localhost/busybox:lab"
 POD_DEADLINE = 90
 TLS = ssl.create_default_context(cafile=FOLDER / "ca.crt")
@@ -244,6 +245,8 @@ class Case(unittest.TestCase):
 
     def remove(self, item):
         delete(item)
+        if IS_REFERENCE:
+            return
         if kind := {"NetworkPolicy": "securitypolicies", "Service": "loadbalancers"}.get(item["kind"]):
             for node in NODES:
                 poll(lambda node=node: not rendered(kind, item, node.name), lab.DEADLINE, lambda: path_of(item))

@@ -65,7 +65,7 @@ mount_private_folders() {
 
 protect_sysctls() {
     local tree setting
-    for tree in /proc/sys/{kernel,vm,fs}; do
+    for tree in /proc/sys/{kernel,vm,fs} /sys/module; do
         mount --bind --read-only "$tree" "$tree"
     done
     for setting in "${!EXPECTED_SYSCTLS[@]}"; do
@@ -90,5 +90,6 @@ hostname "$name"
 HTTPS_PROXY=http://127.0.0.1:9 containerd --config "$dir/containerd.toml" &>"$dir/containerd.log" &
 ctr --connect-timeout 60s --namespace k8s.io images import "$kube/image.tar"
 kubelet --config "$dir/kubelet.yaml" --kubeconfig "$kube/kubelet-$name.conf" --node-ip "$addresses" --housekeeping-interval 5m &
+[[ ! -e $kube/kube-proxy.yaml ]] || { kube-proxy --config "$kube/kube-proxy.yaml" &>"$dir/kube-proxy.log" & }
 # As PID 1, this shell also reaps the containers' orphans.
 wait -n

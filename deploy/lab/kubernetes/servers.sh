@@ -2,8 +2,9 @@
 # Starts and stops the control plane and the nodes. Each server has a directory $kube/NAME with its log and pid.
 # shellcheck disable=SC2154 # kube and kube_tools are set by kubernetes.sh, repo and lab_id by lab.sh
 
-# The machine-wide settings that kubelet writes unless it is isolated.
-readonly -a KUBELET_SYSCTLS=(vm.{overcommit_memory,panic_on_oom} kernel.{panic,panic_on_oops} kernel.keys.root_max{keys,bytes})
+# The machine-wide settings that kubelet and kube-proxy write unless they are isolated.
+readonly -a KUBELET_SYSCTLS=(vm.{overcommit_memory,panic_on_oom} kernel.{panic,panic_on_oops} kernel.keys.root_max{keys,bytes}
+    net.netfilter.nf_conntrack_{max,buckets})
 
 # start_kube_server NAME HOST COMMAND…: without the caller's environment, which may name a proxy or another cluster.
 start_kube_server() {
@@ -59,7 +60,7 @@ start_kube_nodes() {
     write_kube_image
     sysctl "${KUBELET_SYSCTLS[@]}" >"$kube/sysctls"
     for host in "${KUBE_NODES[@]}"; do
-        kubernetes_start "$host"
+        is_reference || kubernetes_start "$host"
         start_kube_node "$host"
     done
     for host in "${KUBE_NODES[@]}"; do
@@ -67,7 +68,7 @@ start_kube_nodes() {
     done
     sysctl "${KUBELET_SYSCTLS[@]}" | diff "$kube/sysctls" - >&2 || die "kubelet changed these settings of the machine"
     for host in "${KUBE_NODES[@]}"; do
-        await_kube_server "controller-$host" in_workload "$host" ip link show fabhost
+        is_reference || await_kube_server "controller-$host" in_workload "$host" ip link show fabhost
     done
 }
 
@@ -75,7 +76,7 @@ start_kube_node() {
     local dir=$kube/$1 shared
     shared=$(pod_namespaces "$1")
     mkdir -p "$dir"/{cni,manifests} "$shared"
-    cni_config "$1" >"$dir/cni/fabric.conflist"
+    if is_reference; then reference_cni_config "$1"; else cni_config "$1"; fi >"$dir/cni/fabric.conflist"
     containerd_config "$1" >"$dir/containerd.toml"
     kubelet_config "$1" >"$dir/kubelet.yaml"
     in_workload "$1" sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
