@@ -146,7 +146,8 @@ fn sender(ifindex: u32, walk: &mut Walk) -> Result<&'static Port, Reason> {
 /// Checks that the packet is the sender's own; the type of the message if it is neighbour discovery.
 #[inline(always)]
 fn source(walk: &mut Walk, port: &Port, frame: &Ethernet) -> Result<Option<u8>, Reason> {
-    let kind = icmp::kind6(&walk.ip);
+    // Type 0 is reserved. The payload of a `None` may hold a stale pointer, on which the verifier allows no arithmetic.
+    let kind = Some(core::hint::black_box(icmp::kind6(&walk.ip).unwrap_or(0)));
     walk.source_vni = port.vni;
     let is_cacheable = walk.cache;
     if !owns(walk, port.vni, frame.source) && !nameless(walk, frame, kind) {

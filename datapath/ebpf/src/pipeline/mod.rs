@@ -4,7 +4,6 @@ pub(crate) mod chain;
 pub(crate) mod commit;
 pub(crate) mod detour;
 pub(crate) mod dnat;
-#[expect(clippy::collapsible_if, reason = "the file predates the check")]
 pub(crate) mod egress;
 pub(crate) mod emit;
 pub(crate) mod finish;
