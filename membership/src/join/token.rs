@@ -243,6 +243,9 @@ impl Tokens {
         }
         self.entries.retain(|_, entry| entry.expires + EXPIRED_RETENTION > now);
         if self.entries.len() >= TOKENS_MAX {
+            self.entries.retain(|_, entry| entry.expires > now);
+        }
+        if self.entries.len() >= TOKENS_MAX {
             return Err(CreateError::Full);
         }
         self.entries.insert(
@@ -436,9 +439,7 @@ mod tests {
             tokens.create(TokenId([255; 8]), &SECRET, 1, HOUR, NOW),
             Err(CreateError::Full)
         );
-        tokens
-            .create(TokenId([255; 8]), &SECRET, 1, HOUR, NOW + HOUR + EXPIRED_RETENTION)
-            .unwrap();
+        tokens.create(TokenId([255; 8]), &SECRET, 1, HOUR, NOW + HOUR).unwrap();
     }
 
     #[test]
