@@ -50,6 +50,14 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
         let forwarded = "ct status dnat ct direction original meta iif != 0";
         format!("oifname {port} {forwarded} {family} saddr {address} counter drop comment \"forwarded as the host\";")
     }));
+    let admitted = String::from_iter(options.forward_from.iter().map(|prefix| {
+        let family = family(&prefix.addr());
+        let clients = format!("ct original {family} saddr {prefix}");
+        format!(
+            "iifname != {port} oifname {port} ct direction original {clients} ct mark set ct mark | {HIDE_MARK} accept;\
+             iifname {port} ct direction reply {clients} accept;"
+        )
+    }));
     let (services, sources) = (host_services::chains(options), transparent_sources(options, own));
     format!(
         r#"{DELETE}table inet fabric {{
@@ -116,6 +124,7 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
         type filter hook forward priority 0
         iifname {port} oifname {port} ct direction original jump relay
         ct status dnat accept
+        {admitted}
         iifname {port} counter drop comment "forwarding from the domain"
         oifname {port} counter drop comment "forwarding into the domain"
     }}

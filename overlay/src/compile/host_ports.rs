@@ -34,14 +34,14 @@ pub(super) fn add_routes(admitted: &Endpoints<'_>, segments: &Segments, routers:
 /// Completes this host's own host port, if it has one.
 pub(super) fn configure(ports: &mut BTreeMap<EndpointName, Port>, admitted: &Endpoints<'_>, edge: &Edge) {
     for (name, port) in ports.iter_mut().filter(|(_, it)| it.binding == Binding::Host) {
+        let binding = admitted[name].endpoint_view.spec.binding.as_ref();
         let mut host = HostOptions {
             addresses: host_addresses(&admitted[name]).collect(),
-            is_transparent: admitted[name]
-                .endpoint_view
-                .spec
-                .binding
-                .as_ref()
-                .is_some_and(|binding| binding.transparent),
+            is_transparent: binding.is_some_and(|binding| binding.transparent),
+            forward_from: binding
+                .iter()
+                .flat_map(|binding| binding.forward_from.iter().map(|prefix| prefix.net()))
+                .collect(),
             ..HostOptions::default()
         };
         for balancer in edge.balancers.values() {

@@ -113,6 +113,8 @@ pub struct HostOptions {
     pub node_ports: BTreeMap<NodePort, SocketAddr>,
     /// See `binding.transparent`.
     pub is_transparent: bool,
+    /// See `binding.forwardFrom`.
+    pub forward_from: Vec<IpNet>,
     /// The ports of load balancers with `nodes`. They take precedence over `node_ports`.
     pub services: BTreeMap<Listener, HostService>,
     /// The backends on this host that may see the addresses of forwarded clients.

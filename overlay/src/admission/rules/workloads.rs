@@ -49,6 +49,8 @@ impl Check<'_> {
             )
         } else if binding.transparent && !binding.host {
             ("spec.binding.transparent", "it requires `host`".to_owned())
+        } else if !binding.forward_from.is_empty() && !binding.transparent {
+            ("spec.binding.forwardFrom", "it requires `transparent`".to_owned())
         } else if binding.fixed_node().is_none() && (binding.host || binding.standby_node.is_some()) {
             ("spec.binding.node", "`host` and `standbyNode` need it".to_owned())
         } else if !binding.host && name.is_empty() {

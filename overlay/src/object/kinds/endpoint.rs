@@ -18,6 +18,7 @@ use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::{Kind, SpecError};
 use crate::types::dns_name::DnsName;
 use crate::types::name::Mac;
+use crate::types::prefix::Prefix;
 use crate::types::subnet::unusable_address;
 
 /// A workload's port on a network.
@@ -107,6 +108,10 @@ pub struct NodeBinding {
     /// With `host`: the host's endpoints reach all of its addresses, and see the addresses of the clients that it forwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub transparent: bool,
+    /// With `transparent`: the host forwards connections from these prefixes into the domain, under its own address.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub forward_from: Bounded<Prefix, 32>,
 }
 
 impl NodeBinding {
