@@ -9,7 +9,7 @@ source "$repo/deploy/lab/kubernetes/config.sh"
 # shellcheck source=deploy/lab/kubernetes/servers.sh
 source "$repo/deploy/lab/kubernetes/servers.sh"
 
-readonly CONFLIST=/etc/cni/net.d/10-fabric.conflist KUBE_NODES=()
+readonly CONFLIST=/etc/cni/net.d/10-fabric.conflist KUBE_NODES=() SPARE_KUBE_NODES=()
 kube_tools=${venv%/*}/kubernetes
 
 prepare() {
@@ -115,8 +115,11 @@ check_mode() {
 install_twice() {
     local controller
     expect 1 "mkdir -p /opt/cni/bin && ln -s $kube_tools/bin/portmap /opt/cni/bin"
+    expect 2 'sysctl net.ipv6.conf.all.forwarding=0 && ip link add uplink.7 up type veth && ip link set veth0 up &&
+        ip route add 2001:db8:7::/64 via fe80::1 dev uplink.7 proto ra'
     kubernetes --diff -vvv
     no_token_printed
+    expect 2 'grep -x 2 /proc/sys/net/ipv6/conf/uplink.7/accept_ra && grep uplink.7 /etc/sysctl.d/*fabric-kube*'
     expect 1 "jq -e '.plugins[1].type == \"portmap\"' $CONFLIST"
     expect 2 "jq -e '.plugins | length == 1' $CONFLIST && test \"\$(stat -c %a:%U /etc/fabric/kube-*.conf | uniq)\" = 600:root"
     reports 2 'get router k8s/core' '.spec.networks | index("vms")'

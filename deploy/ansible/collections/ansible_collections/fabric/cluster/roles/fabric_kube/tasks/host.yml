@@ -16,6 +16,34 @@
   when: fabric_kube_nft is changed
   changed_when: true
 
+# With forwarding on, the kernel ignores router advertisements unless accept_ra is 2. Network managers set it to 0.
+- name: Keep the routes from router advertisements
+  when: "':' in fabric_kube_service_ranges | join"
+  block:
+    - name: Find the interfaces that rely on them # noqa: risky-shell-pipe
+      ansible.builtin.shell: |
+        cd /proc/sys
+        for key in net/ipv6/conf/*/accept_ra; do
+          interface=$(basename "${key%/*}")
+          if grep -qx 1 "$key" && ip -6 route show table all proto ra dev "$interface" | grep -q .; then echo "$key"; fi
+        done
+      register: fabric_kube_advertised
+      check_mode: false
+      changed_when: false
+
+    - name: Accept them at boot
+      ansible.builtin.lineinfile:
+        path: /etc/sysctl.d/89-fabric-kube-accept-ra.conf
+        line: "{{ item }} = 2"
+        create: true
+        mode: "0644"
+      loop: "{{ fabric_kube_advertised.stdout_lines }}"
+
+    - name: Accept them now
+      ansible.builtin.command: sysctl --write {{ item | quote }}=2
+      loop: "{{ fabric_kube_advertised.stdout_lines }}"
+      changed_when: true
+
 - name: Enable IP forwarding for node ports
   vars:
     fabric_kube_sysctls: >-
