@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
-    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{config,reference,servers,demo} vlan vlan/demo; do
+    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{chart,config,reference,servers,demo} vlan vlan/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -39,8 +39,12 @@ usage: lab.sh [--id LAB] COMMAND
   kubernetes                              apply a Deployment, a Service and a NetworkPolicy, and use them from outside Kubernetes;
                                           uses the lab if it is up, otherwise a temporary one; needs micromamba
   kubernetes up                           start Kubernetes with the nodes fab1 and fab2; makes a lab if none is up
+  kubernetes chart                        the same, installed by Helm; in a new lab, the chart also runs the nodes' daemons
+  kubernetes bare                         the same without a pod network, in a new lab
   kubernetes reference                    the same with kube-proxy and the plugin ptp in Fabric's place
   kubernetes kubectl ARGUMENT…            run kubectl, as admin; the only image is localhost/busybox:lab
+  kubernetes helm ARGUMENT…               run Helm; the chart and its values.yaml are in the lab's folder kubernetes
+  kubernetes add|remove HOST              start a further machine, fab4 to fab6, as a node, or destroy it without deleting its Node
   kubernetes stop|kill|start NODE         SIGTERM, SIGKILL or start its fabric-kube controller
   kubernetes reset NODE                   kill its kubelet, containerd and pods without CNI DEL, and start the node again
   vlan                                    reach a workload from a VLAN, stop another machine by policy, and move the workload
@@ -154,7 +158,13 @@ lab_up() {
 
 # make_lab HOSTS UNDERLAY VERSION|'': a cluster without objects. Sets an EXIT trap that removes it on failure.
 make_lab() {
-    local count=$1 underlay=$2 version=$3 number
+    make_hosts "$1" "$2"
+    make_cluster "$1" "$3"
+}
+
+# make_hosts COUNT UNDERLAY
+make_hosts() {
+    local count=$1 underlay=$2 number
     mkdir -p "$STATE_ROOT"
     mkdir -m 0700 "$(state)"
     trap after_up EXIT
@@ -167,7 +177,6 @@ make_lab() {
         write_config "fab$number"
         make_host "fab$number"
     done
-    make_cluster "$count" "$version"
 }
 
 lab_down() {

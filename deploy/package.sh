@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Debian package and the tarball for other distributions.
+# Builds the Debian package and the tarball for other distributions, or the OCI image and the Helm chart.
 set -euo pipefail
 umask 022
 
@@ -8,12 +8,15 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 source "$repo/deploy/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$repo/deploy/lab/toolchain.sh"
+# shellcheck source=deploy/kubernetes/image/build.sh
+source "$repo/deploy/kubernetes/image/build.sh"
 
 usage() {
     cat <<'USAGE'
-usage: package.sh [--out DIR] [--no-deb] [--fast]
+usage: package.sh [--out DIR] [--no-deb | --image] [--fast]
   --out DIR  output directory (default: target/dist); fabric-node.deb and fabric-node.tar.gz link to the latest build
   --no-deb   build only the tarball, which does not need cargo-deb
+  --image    build the OCI image fabric-image.tar and the Helm chart fabric-chart.tgz instead
   --fast     compress less
 Environment: FABRIC_BIN=DIR packages these binaries instead of making a release build; fabric-kube is optional there.
 SOURCE_DATE_EPOCH sets the file times and the package revision (default: the time of the last commit).
@@ -100,11 +103,12 @@ build_tarball() {
 }
 
 target=${CARGO_TARGET_DIR:-$repo/target}
-bin=${FABRIC_BIN:-$target/release} out=$target/dist deb=yes fast=
+bin=${FABRIC_BIN:-$target/release} out=$target/dist deb=yes image='' fast=
 while (($#)); do
     case $1 in
         --out) need_value "$@" && out=$(realpath -m "$2") && shift ;;
         --no-deb) deb= ;;
+        --image) deb='' image=yes ;;
         --fast) fast=yes ;;
         -h | --help) usage && exit ;;
         *) usage >&2 && usage_error "unknown argument $1" ;;
@@ -113,6 +117,7 @@ while (($#)); do
 done
 
 [[ -z $deb ]] || "$repo/deploy/setup.sh" --for package
+[[ -z $image ]] || "$repo/deploy/setup.sh" --for image
 if [[ -z ${FABRIC_BIN:-} ]]; then
     "$repo/deploy/setup.sh"
     # One build of both would give the daemon the features that the controller enables in shared dependencies.
@@ -120,7 +125,9 @@ if [[ -z ${FABRIC_BIN:-} ]]; then
         (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p "$crate")
     done
 fi
-for program in fabric-node fabricctl fabric-cni fabric-netavark; do
+programs=(fabric-node fabricctl fabric-cni)
+if [[ -n $image ]]; then programs+=(fabric-kube); else programs+=(fabric-netavark); fi
+for program in "${programs[@]}"; do
     [[ -x $bin/$program ]] || die "'$bin' does not contain $program"
 done
 
@@ -132,6 +139,11 @@ trap 'rm -rf "$work"' EXIT
 tree=$work/release
 doc=$tree/share/doc/fabric-node
 mkdir -p "$out"
+if [[ -n $image ]]; then
+    build_image
+    build_chart
+    exit
+fi
 stage
 stage_kubernetes
 stage_neutron_driver

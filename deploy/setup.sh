@@ -17,6 +17,8 @@ readonly NETAVARK=1.17.2
 readonly PODMAN=5.8.2
 readonly KUBERNETES=1.34.3
 readonly CNI_PLUGINS=1.3.0
+readonly HELM=4.2.0
+readonly COREDNS=1.8.4
 
 usage() {
     cat <<'USAGE'
@@ -30,8 +32,9 @@ usage: setup.sh [--for GROUP]…
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
   kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
-           Kubernetes and the CNI plugins from conda-forge. Needs micromamba on the path
+           Kubernetes, Helm, CoreDNS and the CNI plugins from conda-forge. Needs micromamba on the path
   package  for deploy/package.sh: cargo-deb
+  image    for deploy/package.sh --image: the programs that the image contains
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
            Podman, Chromium, Node.js, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init and, if micromamba
@@ -59,6 +62,7 @@ readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
 readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core uwsgi-core uwsgi-plugin-python3)
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
+readonly -a IMAGE=(busybox-static iptables containernetworking-plugins netbase)
 readonly -a PACKAGE=(dpkg-dev)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a DEBIAN_GUESTS=(qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
@@ -193,14 +197,15 @@ install_actionlint() {
 
 # Debian 12 has no kubelet or API server.
 install_kubernetes() {
-    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/kubernetes versions="kubernetes=$KUBERNETES cni-plugins=$CNI_PLUGINS"
-    [[ $(cat "$prefix/versions" 2>/dev/null) != "$versions" ]] || return 0
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/kubernetes
+    local -a versions=("kubernetes=$KUBERNETES" "cni-plugins=$CNI_PLUGINS" "kubernetes-helm=$HELM" "coredns=$COREDNS")
+    [[ $(cat "$prefix/versions" 2>/dev/null) != "${versions[*]}" ]] || return 0
     command -v micromamba >/dev/null || die "Kubernetes is installed from conda-forge: put micromamba on the path, and run this again"
-    say "installing Kubernetes $KUBERNETES and the CNI plugins $CNI_PLUGINS from conda-forge in $prefix"
+    say "installing ${versions[*]} from conda-forge in $prefix"
     rm -rf "$prefix"
     quietly "$log" retry 3 micromamba create -y -p "$prefix" --override-channels -c conda-forge \
-        "kubernetes=$KUBERNETES" "cni-plugins=$CNI_PLUGINS" || die "Kubernetes cannot be installed"
-    echo "$versions" >"$prefix/versions"
+        "${versions[@]}" || die "Kubernetes cannot be installed"
+    echo "${versions[*]}" >"$prefix/versions"
 }
 
 # It is only unpacked: installed, it would reconfigure this machine at the next boot.
@@ -232,11 +237,11 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | bgp | runtimes | kubernetes | package | ansible | bench) groups[$2]=1 ;;
+                    lab | vm | bgp | runtimes | kubernetes | package | image | ansible | bench) groups[$2]=1 ;;
                     libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, kubernetes, package, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, kubernetes, package, image, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -267,6 +272,7 @@ main() {
         packages+=("${RUNTIMES[@]}")
         mask_units containerd containerd.service
     fi
+    [[ -z ${groups[image]:-} ]] || packages+=("${IMAGE[@]}")
     if [[ -n ${groups[kubernetes]:-} ]]; then
         packages+=("${KUBE[@]}")
         mask_units containerd containerd.service

@@ -35,7 +35,8 @@ def machine(name, *addresses):
     return Machine(name, Path("/run/netns") / lab.netns(name), by_family(addresses))
 
 
-fab1, fab2, fab3 = (machine(f"fab{number}", f"192.0.2.{number}", f"2001:db8::{number}") for number in (1, 2, 3))
+HOSTS = {f"fab{number}": machine(f"fab{number}", f"192.0.2.{number}", f"2001:db8::{number}") for number in range(1, 7)}
+fab1, fab2, fab3, *SPARES = HOSTS.values()
 NODES = fab1, fab2
 office = machine("k8s-office", "10.50.0.11", "fd00:50::11")
 guest = machine("k8s-guest", "10.50.0.12", "fd00:50::12")
@@ -113,6 +114,13 @@ def kubectl(*arguments, **options):
     return lab.run(None, lab.SCRIPT, "--id", lab.ID, "kubernetes", "kubectl", *arguments, **options)
 
 
+def helm_upgrade(*arguments, **options):
+    """Installs or upgrades the chart with the lab's values, and waits for the rollout."""
+    release = ["fabric", FOLDER / "fabric-chart.tgz", "-n", "kube-system", "-f", FOLDER / "values.yaml"]
+    command = ["helm", "upgrade", "--install", "--wait", *release, *arguments]
+    return lab.run(None, lab.SCRIPT, "--id", lab.ID, "kubernetes", *command, **options)
+
+
 def poll(observe, seconds=POD_DEADLINE, what=lambda: ""):
     """Returns the first true result. It asks less often than `eventually`, to spare the API server."""
     deadline = time.monotonic() + seconds
@@ -166,7 +174,7 @@ class Pod(Machine):
         """Waits until the pod is ready, and finds its network namespace."""
         poll(lambda: is_ready(read(item)), what=lambda: f"for {path_of(item)}: {warnings(item)}")
         self.item = read(item)
-        self.node = next(node for node in NODES if node.name == self.item["spec"]["nodeName"])
+        self.node = HOSTS[self.item["spec"]["nodeName"]]
         addresses = by_family(each["ip"] for each in self.item["status"]["podIPs"])
         super().__init__(item["metadata"]["name"], self.node.netns, addresses)
         if not self.item["spec"].get("hostNetwork"):

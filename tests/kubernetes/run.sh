@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests fabric-kube with a real API server, kubelets and containerd, in a lab of its own. Needs root.
 # usage: run.sh [UNITTEST-ARGUMENT…], such as -k node_port. With FABRIC_LAB=ID it uses that running lab instead.
-# With FABRIC_KUBERNETES=reference, the lab has kube-proxy in place of Fabric.
+# FABRIC_KUBERNETES names another way to start the lab than `up`: chart, reference, or hosts for the chart on the hosts' daemons.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -9,7 +9,11 @@ lab() { "$here/../../deploy/lab.sh" --id "$FABRIC_LAB" "$@"; }
 
 if [[ -z ${FABRIC_LAB:-} ]]; then
     export FABRIC_LAB=t$$-kube FABRIC_TMPFS=1
-    lab kubernetes "${FABRIC_KUBERNETES:-up}"
     trap 'lab down' EXIT
+    if [[ ${FABRIC_KUBERNETES:-} == hosts ]]; then
+        lab up --empty
+        FABRIC_KUBERNETES=chart
+    fi
+    lab kubernetes "${FABRIC_KUBERNETES:-up}"
 fi
 python3 -B "$here/../run/unittests.py" "$here" "$@"

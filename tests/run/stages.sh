@@ -6,7 +6,7 @@
 readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
 readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic vlan/traffic demo guide console)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,tempest,ansible}
-    kubernetes/{demo,cluster,reference,ansible} recovery/ansible vlan/demo sites incus)
+    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/ansible vlan/demo sites incus)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -72,6 +72,9 @@ run_openstack_ansible() { tests/ansible/neutron.sh; }
 run_kubernetes_demo() { deploy/lab.sh --id "t$$-kube" kubernetes; }
 run_kubernetes_cluster() { tests/kubernetes/run.sh; }
 run_kubernetes_reference() { FABRIC_KUBERNETES=reference tests/kubernetes/run.sh -k Comparison; }
+run_kubernetes_chart() { FABRIC_KUBERNETES=chart tests/kubernetes/run.sh -p 'chart_*.py'; }
+run_kubernetes_hosts() { FABRIC_KUBERNETES=hosts tests/kubernetes/run.sh -p chart_install.py; }
+run_kubernetes_migration() { FABRIC_KUBERNETES=reference tests/kubernetes/run.sh -p migration.py; }
 run_kubernetes_ansible() { tests/ansible/kubernetes.sh; }
 run_recovery_ansible() { tests/ansible/recovery.sh; }
 

@@ -92,6 +92,10 @@ pub struct Cluster {
     pub(crate) domain: Domain,
     /// Fabric's cluster version is too old for load balancers with `intercept`, `extends` and other recent fields.
     pub(crate) is_before_version_8: bool,
+    /// Fabric's nodes are named by `names::node_name`, and not by the first DNS label.
+    pub(crate) has_full_node_names: bool,
+    /// The clients that nodes forward to pods and ClusterIPs.
+    pub(crate) forward_from: Vec<ipnet::IpNet>,
     /// The sources that must be rendered again.
     pub outdated: BTreeSet<Source>,
 }
@@ -131,7 +135,8 @@ impl Cluster {
             }
             Change::Node(it) => {
                 let name = it.object.name_any();
-                if set(&mut self.nodes, name.clone(), it.current().as_ref().map(node)) {
+                let current = it.current().map(|current| node(&current, self.has_full_node_names));
+                if set(&mut self.nodes, name.clone(), current) {
                     self.outdated.insert(Source::Node(name));
                     self.outdate_users_of_nodes();
                 }
@@ -259,7 +264,7 @@ pub(crate) fn reference(object: &impl Resource<DynamicType = ()>) -> ObjectRefer
     object.object_ref(&())
 }
 
-fn node(node: &core::Node) -> Node {
+fn node(node: &core::Node, has_full_name: bool) -> Node {
     let name = node.name_any();
     let addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
     let [internal, external] = ["InternalIP", "ExternalIP"].map(|kind| {
@@ -268,11 +273,15 @@ fn node(node: &core::Node) -> Node {
     });
     let has_internal = |address: &IpAddr| internal.iter().any(|other| other.is_ipv4() == address.is_ipv4());
     let (external, sole): (BTreeSet<_>, _) = external.into_iter().partition(has_internal);
-    let host = node.annotations().get(NODE_LABEL).map(String::as_str);
+    let host = match node.annotations().get(NODE_LABEL) {
+        _ if has_full_name => crate::names::node_name(&name),
+        Some(annotated) => annotated.clone(),
+        None => name.split('.').next().unwrap_or_default().to_owned(),
+    };
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
         reference: reference(node),
-        host: host.or(name.split('.').next()).unwrap_or_default().to_owned(),
+        host,
         addresses: &internal | &sole,
         external,
         zone: node.labels().get("topology.kubernetes.io/zone").cloned(),

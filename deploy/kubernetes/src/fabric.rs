@@ -22,7 +22,7 @@ pub(crate) enum Error {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
-    api: fabric_client::Client,
+    pub(crate) api: fabric_client::Client,
     pub(crate) domain: String,
 }
 

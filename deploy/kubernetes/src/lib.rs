@@ -1,13 +1,15 @@
 //! Runs a Kubernetes cluster on one Fabric domain, through Fabric's REST API.
 //!
 //! Start at [`render`], which turns the [`cluster`] state into Fabric objects without any I/O. [`controller`] watches
-//! both sides and applies the result. [`cni`] gives new pods their labels.
+//! both sides and applies the result. [`cni`] gives new pods their labels. [`agent`] runs on each node for the Helm chart.
 
+pub mod agent;
 pub mod cluster;
 pub mod cni;
 pub mod controller;
 pub mod domain;
 mod fabric;
+mod health;
 mod names;
 pub mod pod;
 pub mod pool;
@@ -17,6 +19,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use tokio::signal::unix::{SignalKind, signal};
+
+async fn stop_signal() -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        result = tokio::signal::ctrl_c() => Ok(result?),
+    }
+}
 
 /// Connects with a kubeconfig file, or else as the service account of the pod that it runs in.
 async fn connect(kubeconfig: Option<&Path>) -> anyhow::Result<kube::Client> {

@@ -1,10 +1,10 @@
-//! `fabric-kube`: the CNI plugin if a container runtime calls it, and otherwise the controller.
+//! `fabric-kube`: the CNI plugin if a container runtime calls it, and otherwise the controller or the node agent.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
-use fabric_kube::{cni, controller};
+use fabric_kube::{agent, cni, controller};
 use tracing_subscriber::EnvFilter;
 
 #[tokio::main(worker_threads = 2)]
@@ -19,13 +19,16 @@ async fn main() -> ExitCode {
             .render(&mut std::io::stdout())
             .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
-    let options = controller::Options::parse();
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_from_env("FABRIC_LOG").unwrap_or_else(|_| "info".into()))
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr)
         .init();
-    match controller::run(options).await {
+    let result = match std::env::args_os().nth(1).is_some_and(|word| word == "agent") {
+        true => agent::run(agent::Options::parse_from(std::env::args_os().skip(1))).await,
+        false => controller::run(controller::Options::parse()).await,
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");

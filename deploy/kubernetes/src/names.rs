@@ -27,6 +27,11 @@ pub(crate) fn object_name(namespace: &str, name: &str) -> String {
     with_hash(&format!("{namespace}/{name}"), NAME_MAX).replace(['/', '.'], "-")
 }
 
+/// Nodes may be named by their address, or differ only after the first DNS label.
+pub(crate) fn node_name(node: &str) -> String {
+    shorten(node, LABEL_MAX).replace('.', "-")
+}
+
 pub(crate) fn description(kind: &str, namespace: &str, name: &str) -> String {
     shorten(&format!("{kind} {namespace}/{name}"), DESCRIPTION_MAX)
 }

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "render/anchors.rs"]
+mod anchors;
 #[path = "../../../overlay/tests/lab/mod.rs"]
 mod lab;
 #[path = "render/policies.rs"]

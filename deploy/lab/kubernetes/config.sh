@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The Kubernetes lab's credentials, configuration files and container image.
-# shellcheck disable=SC2154 # kube and kube_tools are set by kubernetes.sh
+# shellcheck disable=SC2154 # kube and kube_tools are set by kubernetes.sh, repo by lab.sh
 
 readonly KUBE_IMAGE=localhost/busybox:lab
 
@@ -14,7 +14,7 @@ write_kube_credentials() {
         -addext "subjectAltName=IP:$(host_address fab1),IP:10.96.0.1,DNS:kubernetes.default.svc"
     openssl ecparam -name prime256v1 -genkey -noout -out "$kube/accounts.key"
     add_kube_user admin admin system:masters
-    for host in "${KUBE_NODES[@]}"; do
+    for host in "${KUBE_NODES[@]}" "${SPARE_KUBE_NODES[@]}"; do
         add_kube_user "kubelet-$host" "system:node:$host" system:nodes
     done
 }
@@ -44,12 +44,6 @@ write_account_kubeconfig() {
     local token
     token=$(kubernetes_kubectl -n kube-system get secret "$1" -o 'jsonpath={.data.token}' | base64 -d)
     [[ -n $token ]] && write_kubeconfig "$1" "$token"
-}
-
-# link_kube_plugins BINARIES
-link_kube_plugins() {
-    mkdir "$kube/bin"
-    ln -s "$1"/fabric-{kube,cni} "$kube_tools"/lib/cni/{loopback,portmap} "$kube/bin/"
 }
 
 # BusyBox as a one-layer archive in the format of `docker save`. It is also the pods' sandbox image.
@@ -84,7 +78,7 @@ cni_config() {
 containerd_config() {
     local is_cgroup2=false
     # systemd does not enable the cpu controller by default, and runc would fail to set a container's weight.
-    [[ ! -e /sys/fs/cgroup/cgroup.controllers ]] || is_cgroup2=true
+    ! uses_cgroup2 || is_cgroup2=true
     cat <<TOML
 version = 2
 state = "$kube/$1/containerd"
@@ -97,8 +91,11 @@ disable_cgroup = $is_cgroup2
 netns_mounts_under_state_dir = true
 stats_collect_period = 300
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "$kube/bin"
+bin_dir = "$kube/$1/bin"
 conf_dir = "$kube/$1/cni"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+options = { BinaryName = "$repo/deploy/lab/kubernetes/runc.sh" }
 TOML
 }
 
@@ -116,6 +113,8 @@ cgroupsPerQOS: false
 enforceNodeAllocatable: []
 makeIPTablesUtilChains: false
 resolvConf: ""
+clusterDNS: [10.96.0.10]
+clusterDomain: cluster.local
 staticPodPath: "$kube/$1/manifests"
 oomScoreAdj: 0
 failSwapOn: false

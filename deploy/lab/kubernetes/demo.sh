@@ -8,7 +8,7 @@ kubernetes_demo() {
     local pod
     temporary_lab='' failed=''
     [[ -e $(state) ]] || temporary_lab=yes
-    has_kubernetes || kubernetes_up
+    has_kubernetes || kubernetes_chart
     trap after_kubernetes_demo EXIT
 
     echo "kubectl apply -f deploy/examples/kubernetes-app.yaml:"
@@ -39,7 +39,7 @@ after_kubernetes_demo() {
     local status=$?
     undisturbed
     set +e
-    ((status == 0)) || { show_logs; tail -n 8 "$kube"/controller-fab*/log >&2; }
+    ((status == 0)) || { show_logs; show_kube_logs; }
     if [[ -n $temporary_lab ]] && { ((status == 0)) || [[ -z ${FABRIC_KEEP:-} ]]; }; then
         lab_down
     else

@@ -49,10 +49,10 @@ mount_cgroups() {
 
 mount_private_folders() {
     local lab=${kube%/*} cgroups
-    cgroups=$(stat --file-system --format %T /sys/fs/cgroup)
+    cgroups=$(stat --file-system --format %T "$(head -n 1 "$dir/cgroups")")
     mount -t proc proc /proc
     mount -t sysfs sysfs /sys
-    mount -t bpf bpf /sys/fs/bpf
+    mount --bind "$lab/$name/bpf" /sys/fs/bpf
     mount_cgroups "$cgroups"
     # The lab's folder is under /run, so the working directory keeps it reachable.
     cd "$lab"
@@ -61,6 +61,11 @@ mount_private_folders() {
     cd /
     mount -t tmpfs tmpfs /var/lib
     mount -t tmpfs tmpfs /var/log
+    # The Helm chart expects the same paths on every node.
+    mount --mkdir --bind "$lab/$name" /run/fabric
+    mount --mkdir --bind "$lab/$name/data" /var/lib/fabric
+    mount --mkdir --bind "$dir/bin" /run/cni/bin
+    mount --mkdir --bind "$dir/cni" /run/cni/net.d
 }
 
 protect_sysctls() {
@@ -88,8 +93,9 @@ hostname "$name"
 
 # Many sites pull images through a proxy, which the CNI plugins inherit and must not use.
 HTTPS_PROXY=http://127.0.0.1:9 containerd --config "$dir/containerd.toml" &>"$dir/containerd.log" &
-ctr --connect-timeout 60s --namespace k8s.io images import "$kube/image.tar"
+for image in "$kube"/*image.tar; do
+    ctr --connect-timeout 60s --namespace k8s.io images import "$image"
+done
 kubelet --config "$dir/kubelet.yaml" --kubeconfig "$kube/kubelet-$name.conf" --node-ip "$addresses" --housekeeping-interval 5m &
-[[ ! -e $kube/kube-proxy.yaml ]] || { kube-proxy --config "$kube/kube-proxy.yaml" &>"$dir/kube-proxy.log" & }
 # As PID 1, this shell also reaps the containers' orphans.
 wait -n

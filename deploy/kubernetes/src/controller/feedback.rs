@@ -89,6 +89,10 @@ impl Feedback {
         }
     }
 
+    pub(super) fn problem_count(&self) -> usize {
+        self.reported.len()
+    }
+
     pub(super) fn expire(&mut self) {
         self.reported.retain(|_, it| it.at.elapsed() < REPEAT_INTERVAL);
     }

@@ -9,6 +9,8 @@ use kube::Api;
 use kube::api::PostParams;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::health::Readiness;
+
 const NAME: &str = "fabric-kube";
 const DURATION_SECONDS: u8 = 15;
 /// The holder gives up this long after its last renewal began, before another may take over.
@@ -34,9 +36,14 @@ impl Lease {
         }
     }
 
-    pub(super) async fn acquire(&mut self) {
+    pub(super) async fn acquire(&mut self, readiness: &Readiness) {
         tracing::info!(identity = self.identity, "waiting for the lease");
-        while self.renew().await != Some(true) {
+        loop {
+            let is_held = self.renew().await;
+            readiness.set(is_held.is_some());
+            if is_held == Some(true) {
+                break;
+            }
             sleep(INTERVAL).await;
         }
         tracing::info!("holding the lease");

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::fallback;
 use super::feedback::{Feedback, Reason};
+use super::metrics::Metrics;
 use super::watch::Listing;
 use crate::cluster::{Change, Cluster, Source};
 use crate::domain::{Id, LOAD_BALANCER, Stored};
@@ -59,6 +60,11 @@ impl Synchronizer {
             obsolete: BTreeSet::new(),
             backlog: BTreeSet::new(),
         }
+    }
+
+    pub(super) fn measure(&self, metrics: &Metrics) {
+        metrics.objects.set(self.installed.len() as i64);
+        metrics.problems.set(self.feedback.problem_count() as i64);
     }
 
     pub(super) fn has_backlog(&self) -> bool {

@@ -26,6 +26,9 @@ pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     });
     if !cluster.is_before_version_8 {
         endpoint["binding"]["transparent"] = true.into();
+        if !cluster.forward_from.is_empty() {
+            endpoint["binding"]["forwardFrom"] = json!(cluster.forward_from);
+        }
     }
     if let Some(zone) = &node.zone {
         endpoint["labels"][ZONE_LABEL] = json!(zone);
