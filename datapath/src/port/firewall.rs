@@ -24,6 +24,7 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 ///
 /// Policies take the port's own addresses for the host's processes, so no other program may give them to a forwarded
 /// connection. A connection's first source translation is final, so Fabric's has the earliest priority that NAT allows.
+/// Its destination translation yields to kube-proxy's during a migration, because kube-proxy rejects forwarded ClusterIPs.
 ///
 /// The kernel translates a flow only by its first packet, and a UDP flow may never end. Each target therefore has its own
 /// conntrack zone, in which a flow starts afresh when its node port is added or changed. Another host may reuse a UDP tuple
@@ -80,8 +81,8 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
         ip daddr != 127.0.0.0/8 fib daddr type local dnat ip to meta l4proto . th dport map @node_ports4
         ip6 daddr != ::1 fib daddr type local dnat ip6 to meta l4proto . th dport map @node_ports6
     }}
-    chain dnat_inbound {{ type nat hook prerouting priority -100; jump node_ports; }}
-    chain dnat_local {{ type nat hook output priority -100; jump node_ports; }}
+    chain dnat_inbound {{ type nat hook prerouting priority -99; jump node_ports; }}
+    chain dnat_local {{ type nat hook output priority -99; jump node_ports; }}
     chain client_source {{
         meta nfproto ipv4 {source4}
         meta nfproto ipv6 {source6}
