@@ -101,6 +101,8 @@ class Install(Case):
     def test_privileged_pod_cannot_change_the_machine(self):
         (pod,) = self.start(self.pod("root", fab1, container(securityContext={"privileged": True}), hostNetwork=True))
         mounts = pod.execute("cat", "/proc/mounts")
+        if os.environ.get("FABRIC_CGROUP2"):
+            self.assertIn(" /sys/fs/cgroup cgroup2 ", mounts)
         for tree in "/proc/sys/kernel", "/proc/sys/vm", "/proc/sys/fs", "/sys/module", "/sys/kernel":
             self.assertRegex(mounts, rf" {tree} \w+ ro,")
         before = (FOLDER / "sysctls").read_text()

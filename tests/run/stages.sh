@@ -73,7 +73,7 @@ run_kubernetes_demo() { deploy/lab.sh --id "t$$-kube" kubernetes; }
 run_kubernetes_cluster() { tests/kubernetes/run.sh; }
 run_kubernetes_reference() { FABRIC_KUBERNETES=reference tests/kubernetes/run.sh -k Comparison; }
 run_kubernetes_chart() { FABRIC_KUBERNETES=chart tests/kubernetes/run.sh -p 'chart_*.py'; }
-run_kubernetes_hosts() { FABRIC_KUBERNETES=hosts tests/kubernetes/run.sh -p chart_install.py; }
+run_kubernetes_hosts() { FABRIC_CGROUP2=1 FABRIC_KUBERNETES=hosts tests/kubernetes/run.sh -p chart_install.py; }
 run_kubernetes_migration() { FABRIC_KUBERNETES=reference tests/kubernetes/run.sh -p migration.py; }
 run_kubernetes_ansible() { tests/ansible/kubernetes.sh; }
 run_recovery_ansible() { tests/ansible/recovery.sh; }

@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use super::registry::{REPLACED, Registry};
-use super::{Options, coordinator, retry};
+use super::{Options, coordinator, node_id, retry};
 use crate::names;
 
 /// `init` and `join` write it last.
@@ -135,7 +135,7 @@ impl Member<'_> {
 
     /// Returns the node's ID.
     async fn register(&self) -> anyhow::Result<String> {
-        let (id, members) = (self.api.node().await?.id, self.registry.members().await?);
+        let (id, members) = (node_id(self.api).await?, self.registry.members().await?);
         if members.get(&id) != Some(&self.options.node) {
             ensure!(
                 members.is_empty()

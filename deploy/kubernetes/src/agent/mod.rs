@@ -92,7 +92,7 @@ async fn maintain_node(options: &Options, api: &Client, readiness: &Readiness) -
         let is_attached = Path::new(HOST_PORT).exists();
         proxy_readiness.set(is_attached);
         cni_config::write_kubeconfig(&options.cni_file, &server)?;
-        api.node().await?;
+        node_id(api).await?;
         ensure!(
             is_attached,
             "the node has no host port yet; see its events and the controller's log"
@@ -110,6 +110,11 @@ async fn maintain_node(options: &Options, api: &Client, readiness: &Readiness) -
         has_proxy_port = has_proxy_port || health::serve(address, proxy_readiness.routes("/healthz")).await.is_ok();
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// The client's own error advises `systemctl`, which does not apply to a pod.
+async fn node_id(api: &Client) -> anyhow::Result<String> {
+    Ok(api.node().await.ok().context("fabric-node does not answer")?.id)
 }
 
 async fn daemon_metrics(State(api): State<Client>) -> Result<impl IntoResponse, StatusCode> {
