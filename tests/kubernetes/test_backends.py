@@ -1,5 +1,10 @@
 """Which backends serve which clients."""
 
+import ipaddress
+import itertools
+import time
+from contextlib import suppress
+
 import cluster
 from cluster import Case, cluster_ips, container, external_ips, fab1, fab2, ip_blocks, manifest, outside, patch
 from probes import probes
@@ -22,6 +27,40 @@ class Backends(Case):
         self.add_slices(service, outside, self.webs[0])
         for probe in probes([*self.clients, fab1], cluster_ips(service), 8000):
             self.await_backends([probe], outside, self.webs[0])
+
+    def test_all_of_5000_backends_get_connections(self):
+        lab.ip("outside", "route add local 198.18.0.0/19 dev lo")
+        self.addCleanup(lab.ip, "outside", "route delete local 198.18.0.0/19 dev lo")
+        listener = self.enterContext(outside.bind("0.0.0.0", 81))
+        listener.settimeout(lab.DEADLINE)
+        service = self.service(app=None, ports=[dict(port=8000)])
+        backends = [str(ipaddress.ip_address("198.18.0.1") + number) for number in range(5000)]
+        for part in range(5):
+            endpoints = [dict(addresses=[address]) for address in backends[part::5]]
+            fields = dict(addressType="IPv4", ports=[dict(port=81)], endpoints=endpoints)
+            labels = {"kubernetes.io/service-name": "web"}
+            self.create(manifest("EndpointSlice", self.namespace, f"part{part}", labels, **fields))
+        unused, deadline = set(backends), time.monotonic() + 180
+        # One client has too few ports to hit every backend.
+        for client in itertools.cycle([*self.clients, *self.webs, cluster.office, cluster.guest]):
+            if not unused or time.monotonic() > deadline:
+                break
+            with suppress(OSError), client.connect(cluster_ips(service)[4], 8000), listener.accept()[0] as accepted:
+                unused.discard(accepted.getsockname()[0])
+        self.assertEqual(len(unused), 0)
+
+    def test_affinity_expires(self):
+        config = dict(clientIP=dict(timeoutSeconds=1))
+        service = self.service(sessionAffinity="ClientIP", sessionAffinityConfig=config)
+        paths, seen = probes(self.clients[:1], cluster_ips(service), 8000)[:1], set()
+        self.servers.expect(paths)
+
+        def ask_after_timeout():
+            time.sleep(2.5)
+            seen.update(self.servers.backends(paths, repeats=1))
+            return seen
+
+        lab.eventually(ask_after_timeout, {"web1", "web2"}, 60)
 
     def test_source_ranges(self):
         ranges = [each["ipBlock"]["cidr"] for each in ip_blocks(outside)]
