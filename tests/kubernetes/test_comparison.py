@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import cluster
 from cluster import IS_REFERENCE, NODES, Case, cluster_ips, container, create, fab1, fab2, kubectl, manifest
-from probes import FAMILIES, PROTOCOLS, Machine, assert_transfers, by_family, probes
+from probes import FAMILIES, PROTOCOLS, Machine, assert_transfers, by_family, exchange, probes
 
 import lab
 from lab import ip
@@ -72,15 +72,13 @@ ROWS = {
 
 
 def expectation(line):
-    """Applies Fabric's two differences. Both concern the address at which a backend sees a pod."""
+    """Applies Fabric's one difference: a pod keeps its address at a Service's external addresses."""
     _, entrance, *_ = words = line.split()
     for index, word in enumerate(words):
         if IS_REFERENCE or not word.startswith("client"):
             continue
         if entrance == "address":
             words[index] = re.sub(r"((web|fab)\d)\*?", r"\1*", word)
-        elif entrance == "nodePort":
-            words[index] = word.replace("*", "")
     return " ".join(words)
 
 
@@ -206,6 +204,38 @@ class Comparison(Case):
         self.servers.expect(paths)
         for probe in paths:
             self.assertIn(self.servers.backends([probe]), [{"web1"}, {"web3"}])
+
+    def test_outside_clients_keep_their_backends_when_others_join(self):
+        for number in range(100, 120):
+            ip("lan", f"address add 192.0.2.{number}/24 dev eth0")
+            self.addCleanup(ip, "lan", f"address delete 192.0.2.{number}/24 dev eth0")
+        first, second = self.backends["web1"], self.backends["web3"]
+        for name, spec in dict(affinity=dict(sessionAffinity="ClientIP"), flows=EXTERNAL_LOCAL).items():
+            with self.subTest(name):
+                cluster.patch(first.item, metadata=dict(labels={name: "yes"}))
+                service = self.service(name, type="NodePort", selector={name: "yes"}, **spec)
+                self.servers.expect(self.node_port_probes(service, [self.lan], [fab1]))
+
+                def servers(numbers, port, service=service):
+                    for number in numbers:
+                        with self.lan.bind(f"192.0.2.{number}", port, "udp") as client:
+                            client.settimeout(3)
+                            client.connect((fab1.addresses[4], service["spec"]["ports"][1]["nodePort"]))
+                            yield exchange(client).server
+
+                port = 0 if name == "affinity" else 5000
+                self.assertEqual(set(servers(range(100, 108), port)), {"web1"})
+                cluster.patch(second.item, metadata=dict(labels={name: "yes"}))
+                later = self.service(f"after-{name}", type="NodePort", selector={name: "yes"})
+                self.await_backends(self.node_port_probes(later, [self.lan], [fab1]), first, second)
+                self.assertIn("web3", set(servers(range(108, 120), port)))
+                self.assertEqual(set(servers(range(100, 108), port)), {"web1"})
+
+    def test_many_external_addresses(self):
+        addresses = [f"198.51.100.{number}" for number in range(200, 220)]
+        self.service(type="NodePort", externalIPs=addresses)
+        for address in addresses:
+            self.servers.expect(probes([self.lan, *self.clients], {4: address}, 8000))
 
     def test_host_port_shows_its_client(self):
         ports = [dict(containerPort=80, hostPort=8125, protocol=each.upper()) for each in PROTOCOLS]

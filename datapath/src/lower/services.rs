@@ -1,8 +1,13 @@
 //! Lowers load balancers to services and pools.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use datapath_common::nat::{
     BACKEND_ACTIVE, NatKey, SERVICE_LISTED, SERVICE_RESTRICTED, SHARD_SHIFT, Service, ServiceKey,
 };
+use membership::id::NodeId;
+use overlay::forwarding::edge::{Balancer, Frontend};
 use overlay::forwarding::targets::{Target, Targets};
 use overlay::object::LoadBalancerSpec;
 use overlay::object::load_balancer::{Affinity, AffinityTimeout, ServicePort};
@@ -18,18 +23,31 @@ const ENTRIES_MAX: usize = 524_288;
 
 pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
     let (all, mut pools) = (Targets::new(&local.edge), Pools::new());
+    let host_ports = local
+        .edge
+        .members
+        .values()
+        .filter(|member| member.host_labels.is_some());
+    let hosts = BTreeMap::from_iter(host_ports.map(|member| (member.host, &*member.addresses)));
     for (name, balancer) in &local.edge.balancers {
         let spec = &balancer.spec;
         let timeout = spec.affinity_timeout.map_or(0, AffinityTimeout::seconds);
-        for frontend in &balancer.frontends {
+        let at_host = host_frontends(balancer, &hosts);
+        for (position, frontend) in balancer.frontends.iter().chain(&at_host).enumerate() {
             let Some(&(_, router_mac)) = frontend.scope.first().and_then(|network| local.segments.get(network)) else {
                 continue;
             };
             let targets = all.of(name, frontend);
             let ids = add_pools(&targets, &mut pools);
             for port in spec.ports.iter() {
+                let number = if position < balancer.frontends.len() {
+                    Some(port.port)
+                } else {
+                    port.node_port
+                };
+                let Some(number) = number else { continue };
                 let key = local.key(
-                    (port.protocol as u32) << 16 | u32::from(port.port.get()),
+                    (port.protocol as u32) << 16 | u32::from(number.get()),
                     address(frontend.address),
                 );
                 let is_listed = timeout != 0 || targets.iter().any(|target| target.port(port) != port.target());
@@ -58,6 +76,29 @@ pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
     }
     pools.remove(&0);
     pools
+}
+
+/// With `nodes.local`, endpoints reach their own host's node ports without its stack, and so keep their addresses.
+fn host_frontends(balancer: &Balancer, hosts: &BTreeMap<NodeId, &[IpAddr]>) -> Vec<Frontend> {
+    let is_local = balancer.spec.nodes.as_ref().is_some_and(|nodes| nodes.local);
+    let here = balancer
+        .frontends
+        .iter()
+        .find_map(|frontend| frontend.client_host)
+        .filter(|_| is_local);
+    let addresses = here.and_then(|here| hosts.get(&here).copied()).unwrap_or_default();
+    let frontends = addresses.iter().filter_map(|&address| {
+        let first = balancer
+            .frontends
+            .iter()
+            .find(|frontend| frontend.address.is_ipv4() == address.is_ipv4())?;
+        Some(Frontend {
+            address,
+            only_host: None,
+            ..first.clone()
+        })
+    });
+    frontends.collect()
 }
 
 /// Returns the IDs, of which there is at least one.

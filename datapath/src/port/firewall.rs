@@ -16,7 +16,7 @@ pub(super) const REPLY_MARK: u32 = 0x1000;
 /// Deletes the table, whether it exists or not.
 const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 
-/// Returns the script that replaces the table atomically.
+/// Returns the script that replaces the rules atomically. The sets that remember backends keep their elements.
 ///
 /// Both ends of the veth are in one namespace, so the kernel does not clear packet marks between them. Tunnel packets
 /// from the domain could inject frames into other domains. An invalid reply to a node port's client is not
@@ -30,9 +30,7 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 /// conntrack zone, in which a flow starts afresh when its node port is added or changed. Another host may reuse a UDP tuple
 /// on the underlay that it has used through the domain, so replies follow the latest request.
 pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u16; 2]) -> String {
-    let [map4, map6] = [true, false].map(|ipv4| elements(options, ipv4, translation));
-    let [zones4, zones6] = [true, false].map(|ipv4| elements(options, ipv4, zone));
-    let [frontends4, frontends6] = [true, false].map(|ipv4| elements(options, ipv4, |_, it| Some(it.ip().to_string())));
+    let sets = [true, false].map(|ipv4| named_sets(options, ipv4)).concat();
     let [source4, source6] = [true, false].map(|ipv4| source_translation(options, ipv4));
     let port = format!("\"{HOST_INTERFACE}\"");
     let invalid = String::from_iter(options.addresses.iter().map(|address| {
@@ -61,14 +59,11 @@ pub(super) fn script(options: &HostOptions, own: &[IpAddr], [vxlan, geneve]: [u1
     }));
     let (services, sources) = (host_services::chains(options), transparent_sources(options, own));
     format!(
-        r#"{DELETE}table inet fabric {{
+        r#"table inet fabric
+flush table inet fabric
+{sets}
+table inet fabric {{
 {services}
-    map node_ports4 {{ type inet_proto . inet_service : ipv4_addr . inet_service; {map4} }}
-    map node_ports6 {{ type inet_proto . inet_service : ipv6_addr . inet_service; {map6} }}
-    map zones4 {{ typeof udp dport : ct zone; {zones4} }}
-    map zones6 {{ typeof udp dport : ct zone; {zones6} }}
-    set frontends4 {{ type ipv4_addr; {frontends4} }}
-    set frontends6 {{ type ipv6_addr; {frontends6} }}
     chain zones {{
         meta l4proto udp jump zone_services
         meta l4proto udp ip daddr != 127.0.0.0/8 fib daddr type local ct original zone set udp dport map @zones4
@@ -157,14 +152,29 @@ fn family(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
-/// The elements of a set or map of one family's node ports.
-fn elements(options: &HostOptions, ipv4: bool, element: fn(&NodePort, &SocketAddr) -> Option<String>) -> String {
-    let ports = options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4);
-    let unique = BTreeSet::from_iter(ports.filter_map(|(key, target)| element(key, target)));
-    match Vec::from_iter(unique) {
-        elements if elements.is_empty() => String::new(),
-        elements => format!("elements = {{ {} }};", elements.join(", ")),
-    }
+/// Declares one family's sets, and replaces the elements of those that describe node ports.
+fn named_sets(options: &HostOptions, ipv4: bool) -> String {
+    type Element = fn(&NodePort, &SocketAddr) -> Option<String>;
+    let version = if ipv4 { 4 } else { 6 };
+    let define = |kind: &str, name: &str, types: &str, element: Element| {
+        let name = format!("inet fabric {name}{version}");
+        let ports = options.node_ports.iter().filter(|(key, _)| key.ipv4 == ipv4);
+        let elements = set(BTreeSet::from_iter(
+            ports.filter_map(|(key, target)| element(key, target)),
+        ));
+        let added = elements.map(|elements| format!("add element {name} {elements}\n"));
+        format!(
+            "add {kind} {name} {{ {types}; }}\nflush {kind} {name}\n{}",
+            added.unwrap_or_default()
+        )
+    };
+    let ports = format!("type inet_proto . inet_service : ipv{version}_addr . inet_service");
+    define("map", "node_ports", &ports, translation)
+        + &define("map", "zones", "typeof udp dport : ct zone", zone)
+        + &define("set", "frontends", &format!("type ipv{version}_addr"), |_, target| {
+            Some(target.ip().to_string())
+        })
+        + &host_services::dynamic_sets(version)
 }
 
 fn translation(key: &NodePort, target: &SocketAddr) -> Option<String> {

@@ -90,7 +90,7 @@ impl HostPort {
             return Ok(());
         };
         if loaded.is_none_or(|it| it.firewall != self.firewall) {
-            nftables::run(&self.firewall).await?;
+            nftables::load("fabric", &self.firewall).await?;
         }
         if link.alias.is_empty() {
             netlink.set_alias(&link, &format!("{ALIAS} host port")).await?;

@@ -17,11 +17,22 @@ use overlay::object::load_balancer::ServiceProtocol;
 pub(super) const HIDE_MARK: u32 = 0x2000;
 /// Sticky clients are hashed into this many buckets.
 const BUCKETS: usize = 256;
+/// A choice among at most this many backends is remembered. Each costs a rule that UDP packets pass.
+const REMEMBERED_MAX: usize = 128;
+/// As conntrack's default for an answered flow.
+const UDP_SECONDS: u32 = 120;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Purpose {
     Dnat,
     Zone,
+}
+
+/// The sets in which rules remember a client's or a UDP flow's backend. While one is full, the hash decides.
+pub(super) fn dynamic_sets(version: u8) -> String {
+    String::from_iter([("clients", ""), ("flows", ". inet_service")].map(|(name, port)| {
+        format!("add set inet fabric {name}{version} {{ type ipv{version}_addr {port} . mark; flags dynamic,timeout; size 65536; }}\n")
+    }))
 }
 
 /// The chains `dnat_services` and `zone_services`, and those that they lead to.
@@ -79,6 +90,7 @@ impl Chain<'_> {
             rules += "counter drop comment \"source range\";";
         }
         if let Some(local) = &self.service.local {
+            rules += &self.remember(&from_outside(), local);
             rules += &format!(
                 "{} {};",
                 from_outside(),
@@ -88,7 +100,40 @@ impl Chain<'_> {
         if translates {
             rules += &format!("ct mark set ct mark | {HIDE_MARK};");
         }
+        rules += &self.remember("", &self.service.targets);
         rules + &self.choose(&self.service.targets, "counter reject comment \"no backend\"") + ";"
+    }
+
+    /// The rules that keep a client or a UDP flow on its backend while others join.
+    fn remember(&self, condition: &str, targets: &[SocketAddr]) -> String {
+        let (family, protocol) = (self.family(), self.listener.port.protocol);
+        let (name, port, seconds) = match self.service.affinity_seconds {
+            Some(seconds @ 1..) => ("clients", "", seconds),
+            None if protocol == ServiceProtocol::Udp => ("flows", ". udp sport", UDP_SECONDS),
+            _ => return String::new(),
+        };
+        let backends = Vec::from_iter(targets.chunk_by(PartialEq::eq));
+        if backends.len() > REMEMBERED_MAX {
+            return String::new();
+        }
+        let set = format!("@{name}{}", if self.listener.port.ipv4 { 4 } else { 6 });
+        let (mut known, mut new, mut remaining) = (String::new(), String::new(), targets.len());
+        for copies in backends {
+            let (target, weight) = (copies[0], copies.len());
+            let listener = (self.listener.address, protocol as u8, self.listener.port.port);
+            let id = BuildHasherDefault::<DefaultHasher>::new().hash_one((listener, target)) as u32;
+            // A key cannot contain a plain constant.
+            let key = format!("{family} saddr {port} . (meta mark & 0 | {id})");
+            let action = match self.purpose {
+                Purpose::Dnat => format!("meta l4proto {} dnat {family} to {target}", protocol as u8),
+                Purpose::Zone => format!("ct original zone set {} accept", zone_of(&target)),
+            };
+            let take = format!("update {set} {{ {key} timeout {seconds}s }} {action};");
+            known += &format!("{condition} {key} {set} {take}");
+            new += &format!("{condition} numgen random mod {remaining} < {weight} {take}");
+            remaining -= weight;
+        }
+        known + &new
     }
 
     fn choose(&self, targets: &[SocketAddr], refusal: &str) -> String {
@@ -96,7 +141,7 @@ impl Chain<'_> {
         let (selector, slots) = match targets {
             [] if self.purpose == Purpose::Dnat => return refusal.into(),
             [] => return "accept".into(),
-            [_, _, ..] if self.service.has_affinity => {
+            [_, _, ..] if self.service.affinity_seconds.is_some() => {
                 (format!("jhash {family} saddr mod {BUCKETS} seed 0x1"), buckets(targets))
             }
             [_, _, ..] if protocol == ServiceProtocol::Udp => (

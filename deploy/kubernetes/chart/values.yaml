@@ -4,6 +4,8 @@ apiServer: ""
 podSubnets: []
 # The API server's --service-cluster-ip-range.
 serviceSubnets: []
+# Its --service-node-port-range.
+nodePortRange: 30000-32767
 # Clients that may reach pods and ClusterIPs through a node, such as the pods of a former network or the peers of a VPN.
 forwardFrom: []
 

@@ -96,6 +96,8 @@ pub struct Cluster {
     pub(crate) has_full_node_names: bool,
     /// The clients that nodes forward to pods and ClusterIPs.
     pub(crate) forward_from: Vec<ipnet::IpNet>,
+    /// Unless it is Kubernetes' default.
+    pub node_port_range: Option<std::ops::RangeInclusive<u16>>,
     /// The sources that must be rendered again.
     pub outdated: BTreeSet<Source>,
 }

@@ -13,7 +13,7 @@ use crate::forwarding::edge::{Balancer, Edge, Frontend};
 use crate::forwarding::host_service::{HostService, Listener};
 use crate::forwarding::targets::{Target, Targets};
 use crate::forwarding::{HostOptions, NodePort, Port};
-use crate::object::load_balancer::{Affinity, NodeService, PortNumber, ServicePort};
+use crate::object::load_balancer::{Affinity, AffinityTimeout, NodeService, PortNumber, ServicePort};
 use crate::types::name::EndpointName;
 
 pub(super) fn configure(ports: &mut BTreeMap<EndpointName, Port>, edge: &Edge, here: NodeId) {
@@ -91,7 +91,8 @@ impl Family<'_> {
                 // Without any backend, all clients are refused alike.
                 local: (nodes.local && !self.backends.is_empty()).then(|| self.local_targets(port)),
                 targets: self.targets(port),
-                has_affinity: spec.affinity == Some(Affinity::ClientAddress),
+                affinity_seconds: (spec.affinity == Some(Affinity::ClientAddress))
+                    .then(|| spec.affinity_timeout.map_or(0, AffinityTimeout::seconds)),
             };
             host.local_backends
                 .extend(service.local.iter().flatten().map(SocketAddr::ip));

@@ -23,5 +23,6 @@ pub struct HostService {
     pub local: Option<Vec<SocketAddr>>,
     /// For all other clients: an address of the load balancer, or else its backends.
     pub targets: Vec<SocketAddr>,
-    pub has_affinity: bool,
+    /// How long a client keeps its backend; 0 if only its address decides.
+    pub affinity_seconds: Option<u32>,
 }

@@ -30,7 +30,7 @@ impl Content {
             | "ntpServers" | "nextServer" | "innerAddress" | "routerAddresses" | "poolAddresses" | "intercept"
             | "gateways" | "dhcpServers" | "external" => Self::Address,
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
-            | "allowedAddresses" | "sourceRanges" => Self::Prefix,
+            | "allowedAddresses" | "sourceRanges" | "forwardFrom" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
             | "in" | "out" | "parent" | "extends" => Self::Reference,
             _ => Self::Other,

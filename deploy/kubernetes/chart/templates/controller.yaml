@@ -33,6 +33,7 @@ spec:
           {{- include "fabric.image" . | nindent 10 }}
           args:
             - --domain={{ .Values.domain.name }}
+            - --node-port-range={{ .Values.nodePortRange }}
             - --listen={{ include "fabric.listen" . }}:{{ .Values.controller.port }}
             {{- range .Values.forwardFrom }}
             - --forward-from={{ . }}

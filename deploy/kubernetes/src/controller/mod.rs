@@ -11,6 +11,7 @@ mod sync;
 mod watch;
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,6 +64,10 @@ pub struct Options {
     #[arg(long, env = "FABRIC_KUBE_FORWARD_FROM", value_name = "PREFIX", value_delimiter = ',')]
     forward_from: Vec<ipnet::IpNet>,
 
+    /// The API server's --service-node-port-range [default: 30000-32767]
+    #[arg(long, env = "FABRIC_KUBE_NODE_PORT_RANGE", value_name = "FIRST-LAST", value_parser = port_range)]
+    node_port_range: Option<RangeInclusive<u16>>,
+
     /// Serve /livez, /readyz and /metrics over HTTP on this address
     #[arg(long, env = "FABRIC_KUBE_LISTEN", value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
@@ -74,6 +79,13 @@ pub struct Options {
     /// Fabric's nodes are named after the whole name of their Node, as the Helm chart's daemons are
     #[arg(long)]
     full_node_names: bool,
+}
+
+fn port_range(text: &str) -> anyhow::Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').context("expected a range such as 30000-32767")?;
+    let range = first.trim().parse()?..=last.trim().parse()?;
+    anyhow::ensure!(!range.is_empty(), "the first port is above the last");
+    Ok(range)
 }
 
 /// Runs until SIGTERM or SIGINT, or a lasting failure.
@@ -98,6 +110,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         metrics.leader.set(1);
         let mut cluster = Cluster::new(&options.network);
         cluster.has_full_node_names = options.full_node_names;
+        cluster.node_port_range = options.node_port_range;
         cluster.forward_from = options.forward_from.iter().map(ipnet::IpNet::trunc).collect();
         // A task of its own, so that a long rendering cannot delay the lease's renewal.
         let mut leader = JoinSet::new();

@@ -11,9 +11,6 @@ use crate::cluster::Cluster;
 use crate::domain::{ENDPOINT, Id, POLICY};
 use crate::names::{self, NODE_LABEL, ZONE_LABEL};
 
-/// All but Kubernetes' default range of node ports, through which an isolated pod could reach other pods.
-const HOST_PORTS: [&str; 2] = ["1-29999", "32768-65535"];
-
 pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     let (node, id, mut rendered) = (cluster.nodes.get(name)?, host_port(name), Rendered::default());
     let (description, label) = (format!("Node {}", names::label_value(name)), names::label_value(name));
@@ -47,17 +44,29 @@ pub(super) fn render(cluster: &Cluster, name: &str) -> Option<Rendered> {
     );
     let own = own.filter(|own| node.addresses.iter().any(|it| it.is_ipv4() == own.is_ipv4()));
     let own = Vec::from_iter(own.map(IpNet::from));
-    let policy = json!({
+    // Through a node port, an isolated pod could reach other pods.
+    let (first, last) = cluster.node_port_range.clone().unwrap_or(30000..=32767).into_inner();
+    let below = (first > 1).then(|| format!("1-{}", first - 1));
+    let host_ports = Vec::from_iter(
+        below
+            .into_iter()
+            .chain(last.checked_add(1).map(|next| format!("{next}-65535"))),
+    );
+    let mut policy = json!({
         "description": format!("{description} and its own pods"),
         "priority": Priority::OwnNode as u16,
         "appliesTo": Selector::default().with(NODE_LABEL, &label),
         "ingress": [{"action": "allow", "from": {"cidrs": own}}],
         "egress": [
-            {"action": "allow", "to": {"cidrs": all}, "protocol": "tcp", "ports": HOST_PORTS},
-            {"action": "allow", "to": {"cidrs": all}, "protocol": "udp", "ports": HOST_PORTS},
+            {"action": "allow", "to": {"cidrs": all}, "protocol": "tcp", "ports": host_ports},
+            {"action": "allow", "to": {"cidrs": all}, "protocol": "udp", "ports": host_ports},
             {"action": "allow", "to": {"cidrs": all}, "protocol": "icmp"},
         ],
     });
+    // An empty list would allow every port.
+    if let Some(rules) = policy["egress"].as_array_mut() {
+        rules.retain(|rule| rule["ports"] != json!([]));
+    }
     rendered.add(Id::new(POLICY, &id.name), policy);
 
     let detached = cluster.domain.get(&id).filter(|it| it.status.attachment.is_none());

@@ -1,5 +1,5 @@
 //! Renders a Service as one LoadBalancer for each set of ports that have the same backends. Source ranges apply only to
-//! the addresses in its status, so those then get load balancers of their own.
+//! the addresses in its status, so those then get load balancers of their own, as do those beyond the first eight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -43,10 +43,18 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
     let (restricted, open): (Vec<_>, Vec<_>) = addresses
         .into_iter()
         .partition(|address| !ranges.is_empty() && assigned.contains(address));
-    for (addresses, is_restricted) in [(open, false), (restricted, true)] {
-        if addresses.is_empty() {
-            continue;
-        }
+    let parts = [(open, false), (restricted, true)]
+        .into_iter()
+        .flat_map(|(addresses, is_restricted)| {
+            let parts = Vec::from_iter(addresses.chunks(ADDRESSES_MAX).map(<[_]>::to_vec));
+            parts
+                .into_iter()
+                .enumerate()
+                .map(move |(part, addresses)| (part, addresses, is_restricted))
+        });
+    let mut further = 0;
+    for (part, addresses, is_restricted) in parts {
+        let is_main = part == 0 && !is_restricted;
         let slices = cluster.slices.get(name).into_iter().flat_map(BTreeMap::values);
         let slices = Vec::from_iter(
             slices.filter(|slice| addresses.iter().any(|address| slice.address_type == family(address))),
@@ -62,7 +70,7 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
             let network = own.first().and_then(|address| cluster.domain.network_of(*address));
             settings["network"] = json!(network.unwrap_or(&cluster.domain.network));
         }
-        if !foreign.is_empty() || !is_restricted && needs_nodes(spec) && !cluster.is_before_version_8 {
+        if !foreign.is_empty() || is_main && needs_nodes(spec) && !cluster.is_before_version_8 {
             add_nodes(&mut settings, spec, &slices);
         }
         if is_restricted {
@@ -70,7 +78,10 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
         }
         for (position, ports) in (1..).zip(port_sets(renderer, spec, &slices, &mut rendered.problems)) {
             let suffix = match position {
-                _ if is_restricted => format!("-r{position}"),
+                _ if !is_main => {
+                    further += 1;
+                    format!("-r{further}")
+                }
                 1 => String::new(),
                 _ => format!("-{position}"),
             };
@@ -88,6 +99,7 @@ pub(super) fn render(renderer: &Renderer<'_>, name: &Name) -> Option<Rendered> {
 fn needs_nodes(spec: &ServiceSpec) -> bool {
     let policies = [&spec.internal_traffic_policy, &spec.external_traffic_policy];
     spec.health_check_node_port.is_some()
+        || has_node_ports(spec) && spec.session_affinity.as_deref() == Some("ClientIP")
         || has_node_ports(spec) && policies.iter().any(|policy| is_local(policy.as_deref()))
 }
 
@@ -170,7 +182,7 @@ fn add_balancers(
             }
             _ => (format!("{base}-x{position}"), json!({"extends": base})),
         };
-        let has_node_ports = position == 0 && settings["sourceRanges"].is_null();
+        let has_node_ports = position == 0 && !suffix.starts_with("-r");
         let ports = ports
             .iter()
             .zip(&group.target_ports)
@@ -259,7 +271,7 @@ fn addresses(
         }
         addresses.extend(assigned);
     }
-    let (cluster, mut intercepted) = (renderer.cluster, 0);
+    let cluster = renderer.cluster;
     for address in pool::external_ips(cluster, service) {
         let is_foreign = is_foreign(cluster, spec, address);
         let why = if addresses.contains(&address) {
@@ -274,10 +286,7 @@ fn addresses(
             "it is not in the gateway's pool, and others need Fabric's cluster version 8"
         } else if address.is_loopback() || cluster.domain.network_of(address).is_some() {
             "it is a loopback address, or in a subnet of the domain"
-        } else if is_foreign && intercepted == ADDRESSES_MAX {
-            "a Service can have only 8 addresses outside the gateway's pool"
         } else {
-            intercepted += usize::from(is_foreign);
             addresses.push(address);
             continue;
         };
