@@ -7,7 +7,7 @@ from pathlib import Path
 
 import cluster
 from cluster import FOLDER, NODES, Case, cluster_ips, container, fab1, fab2, fab3, helm_upgrade, kubectl, manifest, poll
-from probes import exchange, probes, repeating
+from probes import assert_transfers, exchange, probes, repeating
 
 import lab
 
@@ -58,6 +58,18 @@ class Install(Case):
         CONFLIST.unlink()
         poll(CONFLIST.exists)
         self.assertEqual(json.loads(CONFLIST.read_text()), config)
+
+    def test_bandwidth_annotations_shape_both_directions(self):
+        item = self.pod("limited", fab1)
+        rates = {"kubernetes.io/ingress-bandwidth": "20M", "kubernetes.io/egress-bandwidth": "30M"}
+        item["metadata"]["annotations"] = rates
+        (pod,) = self.start(item)
+        assert_transfers(probes(self.clients, {4: pod.addresses[4]}, 81, ["tcp"]), pod, 81)
+        for machine, megabits in (fab1, 20), (pod, 30):
+            qdiscs = json.loads(lab.run(None, "nsenter", f"--net={machine.netns}", "tc", "-s", "-j", "qdisc"))
+            (shaper,) = [qdisc for qdisc in qdiscs if qdisc["kind"] == "tbf"]
+            self.assertEqual(shaper["options"]["rate"] * 8, megabits * 10**6)
+            self.assertGreater(shaper["bytes"], 2 << 20)
 
     def test_health_and_metrics(self):
         def total(name):

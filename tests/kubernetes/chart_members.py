@@ -44,6 +44,8 @@ class Members(Case):
 
     def test_node_joins_is_reinstalled_and_leaves(self):
         kubectl("-n", "kube-system", "delete", "secret", "fabric-join")
+        kubectl("-n", "kube-system", "wait", "--for=create", "secret/fabric-join")
+        kubectl("-n", "kube-system", "delete", "configmap", "fabric-members")
         lab.lab_sh("kubernetes", "add", "fab4")
         self.addCleanup(destroy, fab4)
         first = self.assert_joins(fab4)
@@ -86,7 +88,14 @@ class Removal(Case):
             self.assertNotRegex(lab.ip(node.name, "link show"), r"\d: fab")
             self.assertNotIn("fabric", lab.run(node.name, "nft", "list", "tables"))
             self.assertEqual(list((FOLDER / node.name).glob("[bc]??/*fabric*")), [])
-        helm_upgrade()
+        helm_upgrade("--set=serviceSubnets={10.97.0.0/16}", "--timeout=20s", status=1)
+        self.assertIn("does not contain 10.96.0.1", kubectl("-n", "kube-system", "logs", "deploy/fabric-controller"))
+        helm_upgrade("--set=serviceSubnets={10.96.0.0/16}")
+        # Only the host ports have addresses yet.
+        helm_upgrade("--set=serviceSubnets={10.96.0.0/16},podSubnets={10.246.0.0/16}")
+        lab.eventually(lambda: all("10.246." in lab.ip(node.name, "address show") for node in NODES), True)
         client, web = self.start(*(self.pod(f"on-{node.name}", node) for node in NODES))
         self.servers.listen(web, "tcp/80", "udp/80")
-        self.servers.expect(probes([client], web.addresses, 80))
+        dual_stack = self.service(app="on-fab")
+        self.servers.listen(client, "tcp/80", "udp/80")
+        self.await_backends(probes([client, *NODES], {4: cluster_ips(dual_stack)[4]}, 8000), client, web)

@@ -26,7 +26,7 @@ domain:
   networks: {}
   # Further fields of the pods' Network, such as {mtu: 1400}.
   podNetwork: {}
-  # The Gateway's spec, without `router`; null applies none.
+  # The Gateway's spec, without `router`; null applies none, but does not delete an existing one.
   gateway:
     mode: host
 
@@ -45,7 +45,7 @@ cni:
   fileName: 04-fabric.conflist
   # Where the container runtime mounts the pods' network namespaces.
   netnsDir: /var/run/netns
-  # The plugins that follow Fabric's.
+  # The plugins that follow Fabric's. Leave out `bandwidth`: Fabric's plugin does its job.
   chained:
     - { type: portmap, capabilities: { portMappings: true } }
 

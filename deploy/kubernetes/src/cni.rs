@@ -1,5 +1,7 @@
 //! The CNI plugin. It reads the pod, waits for the pod's policies, and then runs `fabric-cni` with the pod's labels.
 
+mod bandwidth;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -42,9 +44,10 @@ struct Failure {
 /// Runs a CNI command with the configuration on standard input.
 pub async fn run(command: &str) -> ExitCode {
     let mut input: Value = serde_json::from_reader(std::io::stdin().lock()).unwrap_or_default();
+    let limits = bandwidth::take(&mut input).filter(|_| command == "ADD");
     let result = complete(command, &mut input)
         .await
-        .and_then(|()| delegate(&input).map_err(invalid));
+        .and_then(|()| delegate(&input, limits).map_err(invalid));
     result.unwrap_or_else(|Failure { code, error }| {
         let failure = json!({"cniVersion": input.get("cniVersion"), "code": code, "msg": format!("{error:#}")});
         // The exit code reports the failure even if this cannot.
@@ -160,7 +163,7 @@ async fn await_object(
     }
 }
 
-fn delegate(input: &Value) -> anyhow::Result<ExitCode> {
+fn delegate(input: &Value, limits: Option<Value>) -> anyhow::Result<ExitCode> {
     let folders = std::env::var_os("CNI_PATH").unwrap_or_default();
     let beside = std::env::current_exe().map(|it| it.with_file_name("fabric-cni"));
     let mut candidates = std::env::split_paths(&folders)
@@ -171,12 +174,18 @@ fn delegate(input: &Value) -> anyhow::Result<ExitCode> {
         .context("fabric-cni is not in CNI_PATH")?;
     let mut child = Command::new(program)
         .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
         .spawn()
         .context("cannot run fabric-cni")?;
     if let Some(mut pipe) = child.stdin.take() {
         pipe.write_all(input.to_string().as_bytes())?;
     }
-    Ok(if child.wait()?.success() {
+    let output = child.wait_with_output()?;
+    if let Some(limits) = limits.filter(|_| output.status.success()) {
+        bandwidth::apply(&limits, &output.stdout)?;
+    }
+    std::io::stdout().write_all(&output.stdout)?;
+    Ok(if output.status.success() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -92,6 +92,8 @@ impl From<fabric_client::Error> for Error {
             {
                 Self::Refused(error)
             }
+            // Its message advises `systemctl`, which does not apply to a pod.
+            fabric_client::Error::NoDaemon(path) => Self::Unavailable(format!("nothing listens on {}", path.display())),
             other => Self::Unavailable(other.to_string()),
         }
     }

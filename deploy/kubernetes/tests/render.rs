@@ -216,6 +216,18 @@ impl Model {
     }
 }
 
+#[test]
+fn pods_reach_their_node_except_on_its_node_ports() {
+    for (range, expected) in [(80..=32767, json!(["1-79", "32768-65535"])), (1..=65535, Value::Null)] {
+        let mut site = Site::with_nodes();
+        site.cluster.node_port_range = Some(range);
+        site.settle();
+        let rule = &site.rendered[&Source::Node("fab1.example.com".into())].objects[1].spec["egress"][0];
+        assert_eq!(rule["ports"], expected);
+        assert_eq!(rule["protocol"] == "icmp", expected.is_null());
+    }
+}
+
 fn pod(namespace: &str, name: &str, node: &str, labels: &Value, ports: &Value) -> Value {
     json!({
         "kind": "Pod",

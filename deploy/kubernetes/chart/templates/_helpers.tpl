@@ -32,6 +32,7 @@ resources: {{ toJson .resources }}
 {{- define "fabric.cniConfig" -}}
 {{- $kubeconfig := print .Values.cni.confDir "/fabric.kubeconfig" }}
 {{- $plugin := dict "type" "fabric-kube" "domain" .Values.domain.name "network" "pods" "kubeconfig" $kubeconfig }}
+{{- $plugin = set $plugin "capabilities" (dict "bandwidth" true) }}
 {{- dict "cniVersion" "1.0.0" "name" "fabric" "plugins" (prepend (.Values.cni.chained | default list) $plugin) | toJson }}
 {{- end }}
 

@@ -27,11 +27,11 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: { name: fabric-agent, namespace: {{ .Release.Namespace }} }
+metadata: { name: fabric-agent, namespace: kube-system }
 rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [fabric-members], verbs: [get, create, patch, update] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [fabric-join], verbs: [get, create, patch] }
-{{- range $name, $namespace := dict "fabric-agent" .Release.Namespace "fabric-controller" "kube-system" }}
+{{- range $name := list "fabric-agent" "fabric-controller" }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -45,7 +45,7 @@ subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Na
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: { name: {{ $name }}, namespace: {{ $namespace }} }
+metadata: { name: {{ $name }}, namespace: kube-system }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }]
 {{- end }}

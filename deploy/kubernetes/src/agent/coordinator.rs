@@ -34,13 +34,19 @@ struct Coordinator<'a> {
 
 /// Coordinates whenever this node is the first live anchor that has an agent. Never returns.
 pub(super) async fn run(id: &str, api: &Client, registry: &Registry, anchor_label: Option<&str>) {
-    let mut current = None;
+    let (mut current, mut members) = (None, BTreeMap::new());
     let mut step = async || {
         let Anchors { anchors, .. } = api.get("/v1/anchors").await?;
-        let members = match anchors.iter().any(|anchor| anchor.id == id) {
+        let is_anchor = anchors.iter().any(|anchor| anchor.id == id);
+        let stored = match is_anchor {
             true => registry.members().await?,
             false => BTreeMap::new(),
         };
+        if is_anchor && members.contains_key(id) && !stored.contains_key(id) {
+            tracing::warn!("restoring the ConfigMap of the members");
+            return Ok(registry.merge_members(serde_json::json!(members)).await?);
+        }
+        members = stored;
         let live = Vec::from_iter(anchors.iter().filter(|anchor| anchor.state == PeerState::Live));
         let first = live
             .iter()

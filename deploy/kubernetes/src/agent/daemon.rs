@@ -145,7 +145,7 @@ impl Member<'_> {
                         .await?
                         .iter()
                         .any(|peer| members.contains_key(&peer.id)),
-                "it knows none of the members; if this lasts, delete /var/lib/fabric on its host and reboot"
+                "none of its peers is in the ConfigMap fabric-members; if this lasts, they belong to different Fabric clusters"
             );
             self.registry.set_member(&id, Some(&self.options.node)).await?;
         }

@@ -1,6 +1,6 @@
 //! What the agents share through Kubernetes: a ConfigMap with the Node of each member, and a Secret with a join token.
 //!
-//! Helm owns neither, so a reinstalled chart finds its cluster again.
+//! Helm owns neither, so a reinstalled chart finds its cluster again, also from another namespace.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,9 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
+const NAMESPACE: &str = "kube-system";
 const MEMBERS: &str = "fabric-members";
 const JOIN: &str = "fabric-join";
 /// The key of the Node that may create the cluster. All other keys are node IDs.
@@ -29,15 +30,15 @@ impl Registry {
         Self {
             nodes: Api::all(client.clone()),
             namespaces: Api::all(client.clone()),
-            config_maps: Api::default_namespaced(client.clone()),
-            secrets: Api::default_namespaced(client),
+            config_maps: Api::namespaced(client.clone(), NAMESPACE),
+            secrets: Api::namespaced(client, NAMESPACE),
         }
     }
 
     /// Identifies the Kubernetes cluster.
     pub(super) async fn cluster_uid(&self) -> anyhow::Result<String> {
         self.namespaces
-            .get("kube-system")
+            .get(NAMESPACE)
             .await?
             .uid()
             .context("kube-system has no UID")
@@ -55,7 +56,11 @@ impl Registry {
     }
 
     pub(super) async fn set_member(&self, id: &str, node: Option<&str>) -> kube::Result<()> {
-        let patch = Patch::Merge(json!({"data": {id: node}}));
+        self.merge_members(json!({id: node})).await
+    }
+
+    pub(super) async fn merge_members(&self, members: Value) -> kube::Result<()> {
+        let patch = Patch::Merge(json!({"data": members}));
         self.config_maps
             .patch(MEMBERS, &PatchParams::default(), &patch)
             .await
@@ -65,6 +70,10 @@ impl Registry {
     /// Succeeds for one Node, and only while no other Node belongs to a Fabric cluster.
     pub(super) async fn become_founder(&self, node: &str) -> kube::Result<bool> {
         let mut config_map = self.config_map().await?;
+        // The ConfigMap was deleted, and an anchor will restore it.
+        if config_map.data.is_none() && self.token().await?.is_some() {
+            return Ok(false);
+        }
         for other in config_map.data.iter().flat_map(BTreeMap::values) {
             if other != node && self.has_node(other).await? {
                 return Ok(false);

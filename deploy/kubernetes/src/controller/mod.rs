@@ -104,6 +104,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .await?;
     }
     let serve = async {
+        if let Some(objects) = &options.objects {
+            objects.check_service_subnets(client.clone()).await?;
+        }
         let checked = check_domain(&options, &daemon).await;
         checked.with_context(|| format!("cannot use Network {}/{}", options.domain, options.network))?;
         lease.acquire(&readiness).await;

@@ -250,7 +250,13 @@ fn addresses(
     spec: &ServiceSpec,
     problems: &mut Problems,
 ) -> Vec<IpAddr> {
-    let mut addresses = pool::cluster_ips(spec);
+    let is_routed = |address: &IpAddr| renderer.subnets.iter().any(|subnet| subnet.contains(address));
+    let (mut addresses, others): (Vec<_>, Vec<_>) = pool::cluster_ips(spec).into_iter().partition(is_routed);
+    problems.extend(
+        others
+            .iter()
+            .map(|address| format!("the cluster IP {address} is in no subnet of the domain")),
+    );
     if let Some(assigned) = renderer.cluster.assigned.get(name) {
         for missing in addresses
             .iter()
