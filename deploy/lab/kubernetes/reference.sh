@@ -18,8 +18,9 @@ make_reference_network() {
         cp "$kube_tools"/lib/cni/{ptp,host-local,loopback,portmap} "$kube/$host/bin/"
         reference_cni_config "$host" >"$kube/$host/cni/10-reference.conflist"
         enable_forwarding "$host"
-        in_workload "$host" ip route add 10.96.0.0/16 dev eth0
-        in_workload "$host" ip route add fd00:96::/112 dev eth0
+        # In place of default routes.
+        in_workload "$host" ip route add 10.0.0.0/8 dev eth0
+        in_workload "$host" ip route add fd00::/8 dev eth0
         for other in "${KUBE_NODES[@]}"; do
             [[ $other != "$host" ]] || continue
             in_workload "$host" ip route add "10.244.${other#fab}.0/24" via "$(host_address "$other")"
