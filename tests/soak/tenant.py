@@ -133,7 +133,10 @@ class Tenant:
 
 
 class SameHostTenant(Tenant):
-    """Its client also uses a load balancer with `sameHost`, which must never choose the backend on the other host."""
+    """Its client also uses a load balancer with `sameHost`, which must never choose the backend on the other host.
+
+    Neither may node ports with `nodes.local`, which the outside reaches through a transparent host port.
+    """
 
     def __init__(self, name, index, tunnels):
         super().__init__(name, index, tunnels)
@@ -142,11 +145,19 @@ class SameHostTenant(Tenant):
         self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
         self.to_outside = inner(BACK, 101)
 
+    async def start(self):
+        lab.sysctl(self.client.host, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+        await super().start()
+
     def objects(self):
         yield from super().objects()
         backends = dict(selector=selector("local"), sameHost=True)
         addresses = dict(addresses=self.internal, intercept=self.intercepted, network=NETWORKS[BACK])
         yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
+        nodes = dict(ports=[port | dict(nodePort=port["port"]) for port in served_ports()], nodes=dict(local=True))
+        yield "LoadBalancer", "nodes", dict(addresses=inner(BACK, 102), backends=backends, **nodes)
+        binding = dict(node=self.client.host, host=True, transparent=True)
+        yield "Endpoint", "host", dict(network=NETWORKS[FRONT], addresses=inner(FRONT, 200), binding=binding)
         clients = dict(sourceRanges=self.client.addresses, affinity="clientAddress", affinityTimeout="10s")
         empty = dict(ports=served_ports(), backends=dict(selector=selector("none")))
         yield "LoadBalancer", "remote", dict(addresses=self.to_outside, **clients, **empty)
@@ -157,6 +168,7 @@ class SameHostTenant(Tenant):
         paths = self.dual_stack("same-host", self.client, self.internal, 0.2, self.local_backend)
         paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
         paths += self.dual_stack("external-backend", self.client, self.to_outside, 0.1)
+        paths += self.dual_stack("local-node-port", self.outside, external(3), 0.1, self.local_backend)
         return super().paths() + paths
 
 
