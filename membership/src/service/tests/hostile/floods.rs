@@ -25,6 +25,8 @@ async fn floods_are_limited_and_reported_without_affecting_others() {
                     Duration::from_secs(1),
                 )
                 .await;
+            // While the link is down, the call fails without yielding.
+            tokio::task::yield_now().await;
         }
     });
     until("the flood is limited and reported", || {
