@@ -136,17 +136,21 @@ class SameHostTenant(Tenant):
     """Its client also uses a load balancer with `sameHost`, which must never choose the backend on the other host.
 
     Neither may node ports with `nodes.local`, which the outside reaches through a transparent host port.
+    That port also forwards the outside to the other backend's own addresses.
     """
 
     def __init__(self, name, index, tunnels):
         super().__init__(name, index, tunnels)
         self.local_backend = self.add_guest("local", self.client.host)
-        self.add_guest("local", API_HOST)
+        self.remote_backend = self.add_guest("local", API_HOST)
         self.internal, self.intercepted = inner(BACK, 100), outside.remote(200)
         self.to_outside = inner(BACK, 101)
 
     async def start(self):
         lab.sysctl(self.client.host, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+        hops = zip(self.remote_backend.addresses, external(3), strict=True)
+        for address, hop in hops:
+            await aio.ip(outside.ROUTER, f"route add {address} via {hop}")
         await super().start()
 
     def objects(self):
@@ -156,8 +160,9 @@ class SameHostTenant(Tenant):
         yield "LoadBalancer", "local", dict(**addresses, ports=served_ports(), backends=backends)
         nodes = dict(ports=[port | dict(nodePort=port["port"]) for port in served_ports()], nodes=dict(local=True))
         yield "LoadBalancer", "nodes", dict(addresses=inner(BACK, 102), backends=backends, **nodes)
-        binding = dict(node=self.client.host, host=True, transparent=True)
-        yield "Endpoint", "host", dict(network=NETWORKS[FRONT], addresses=inner(FRONT, 200), binding=binding)
+        binding = dict(node=self.client.host, host=True, transparent=True, forwardFrom=self.outside.addresses)
+        spec = dict(network=NETWORKS[FRONT], addresses=inner(FRONT, 200), labels=dict(role="client"))
+        yield "Endpoint", "host", spec | dict(binding=binding)
         clients = dict(sourceRanges=self.client.addresses, affinity="clientAddress", affinityTimeout="10s")
         empty = dict(ports=served_ports(), backends=dict(selector=selector("none")))
         yield "LoadBalancer", "remote", dict(addresses=self.to_outside, **clients, **empty)
@@ -169,6 +174,7 @@ class SameHostTenant(Tenant):
         paths += self.dual_stack("intercepted", self.client, self.intercepted, 0.1, self.local_backend)
         paths += self.dual_stack("external-backend", self.client, self.to_outside, 0.1)
         paths += self.dual_stack("local-node-port", self.outside, external(3), 0.1, self.local_backend)
+        paths += self.dual_stack("forwarded", self.outside, self.remote_backend.addresses, 0.1, self.remote_backend)
         return super().paths() + paths
 
 
