@@ -156,7 +156,9 @@ podman_networks() {
 
 podman_refusals() {
     refused '[Nn]etwork.*missing' podman_run true --network typo
-    refused '[Pp]ort' podman_run true --network shop --publish 8080:80
+    # The mapping may be meant for another network of the container.
+    succeeds podman_run true --network shop --publish 8080:80
+    printed 'warning: port mappings do not apply'
     refused "$CLIENT" podman_run true --network shop --ip "$CLIENT"
     refused '10\.9\.0\.1' podman_run true --network shop --ip 10.9.0.1
 }
