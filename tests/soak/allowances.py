@@ -84,6 +84,7 @@ BROKEN_CONNECTIONS = Cause("broken connections", {"stale_connection", "unrelated
 STRAY_RESET = Cause("stray reset", {"unrelated"})
 UNKNOWN_CONNECTIONS = Cause("unknown connections", {"policy"})
 ABANDONED_PEER = Cause("abandoned peer", {"TcpExtTCPTimeouts"})
+CUT_HANDSHAKE = Cause("cut handshake", RETRANSMISSIONS | {"policy"})
 STOPPED_DAEMON = Cause("stopped DHCP server", {"dhcp"}, "unanswered")
 LOST_PATH = Cause("lost path", {"dns"})
 LOST_BACKEND = Cause("lost backend", {"dns", "http", "tftp"})

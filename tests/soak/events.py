@@ -101,6 +101,8 @@ class Events:
         self.recorder.allow(causes.BROKEN_CONNECTIONS, [old, tenant.next_holder], end=since + AFTERMATH_SECONDS)
         self.recorder.allow(causes.UNKNOWN_CONNECTIONS, [tenant.next_holder])
         self.recorder.allow(causes.ABANDONED_PEER, [tenant.outside, old])
+        ends = [tenant.outside, old, tenant.next_holder]
+        self.recorder.allow(causes.CUT_HANDSHAKE, ends, end=since + AFTERMATH_SECONDS, limit=18)
         tenant.holder, tenant.next_holder = tenant.next_holder, old
         await tenant.apply()
         # A request in flight is a connection through the floating IP like any other: it is reset, but must not hang.
