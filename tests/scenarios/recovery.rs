@@ -1,6 +1,7 @@
 //! Runs the commands of `deploy/guide/recovery.md` in the accidents that they are for. Each step has its own lab.
 
 use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ const SLOW: Duration = Duration::from_secs(90);
 pub(crate) fn main() -> ExitCode {
     let steps = vec![
         step("survivors_of_a_lost_quorum_keep_their_traffic", |()| lost_quorum()),
+        step("interrupted_and_separate_recoveries_are_merged", |()| repeated()),
         step("damaged_store_is_rebuilt_from_peers", |()| damaged_store()),
         step("renumbered_site_needs_one_address", |()| renumbered()),
         step("clone_does_not_displace_the_original", |()| cloned()),
@@ -181,6 +183,62 @@ fn lost_quorum() -> Result<()> {
     )
 }
 
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    run(std::process::Command::new("cp").arg("-a").args([from, to])).map(drop)
+}
+
+fn votes_again(lab: &Lab, host: &str) -> Result<()> {
+    within(SLOW, "it votes again", || {
+        ensure!(!lab.json(host, &["status"])?.to_string().contains("anchor-votes-lost"));
+        Ok(())
+    })
+}
+
+fn repeated() -> Result<()> {
+    let lab = &Lab::up("repeated", 3, Underlay::Ipv4)?;
+    let recover = |host| follow(lab, host, "fabricctl cluster recover --yes", "");
+    let rejoin = |host, anchor| {
+        within(SLOW, "the token", || {
+            let token = follow(lab, anchor, "fabricctl token create", "")?;
+            follow(lab, host, "fabricctl cluster recover --token TOKEN", &token)
+        })
+    };
+    three_anchors(lab, "fab1")?;
+    lab.ctl("fab1", &["anchor", "remove", "fab3"])?;
+    lab.converged(&["fab1", "fab2", "fab3"])?;
+    lab.sh(&["stop", "fab1"])?;
+    let [data, snapshot] = ["data", "snapshot"].map(|name| lab.host_folder("fab1").join(name));
+    copy(&data, &snapshot)?;
+
+    recover("fab2")?;
+    has_alarm(lab, "fab3", "cluster-recovered")?;
+    lab.sh(&["stop", "fab2"])?;
+    recover("fab3")?;
+    lab.sh(&["start", "fab2"])?;
+    has_alarm(lab, "fab3", "cluster-split")?;
+    rejoin("fab2", "fab3")?;
+    lab.sh(&["start", "fab1"])?;
+    rejoin("fab1", "fab3")?;
+    three_anchors(lab, "fab3")?;
+    lab.converged(&["fab1", "fab2", "fab3"])?;
+    start_workload(lab, "fab2", "a")?;
+
+    lab.sh(&["stop", "fab1"])?;
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&snapshot, &data))?;
+    lab.sh(&["start", "fab1"])?;
+    has_alarm(lab, "fab1", "cluster-recovered")?;
+    lab.sh(&["stop", "fab2"])?;
+    // The reverted anchor answers, but makes no quorum with fab3.
+    contains(&follow(lab, "fab3", "fabricctl cluster recover", "")?, &["--yes"])?;
+    lab.sh(&["start", "fab2"])?;
+    rejoin("fab1", "fab3")?;
+    votes_again(lab, "fab1")?;
+    lab.sh(&["off", "fab2"])?;
+    within(SLOW, "a decision that needs its vote", || {
+        lab.ctl("fab3", &["node", "remove", "fab2"]).map(drop)
+    })
+}
+
 fn damaged_store() -> Result<()> {
     let lab = &Lab::up("damaged", 3, Underlay::Ipv4)?;
     three_anchors(lab, "fab1")?;
@@ -206,10 +264,7 @@ fn damaged_store() -> Result<()> {
         has_alarm(lab, "fab1", "anchor-votes-lost")?;
         lab.converged(&["fab1", "fab2", "fab3"])?;
     }
-    within(SLOW, "it votes again", || {
-        ensure!(!lab.json("fab1", &["status"])?.to_string().contains("anchor-votes-lost"));
-        Ok(())
-    })?;
+    votes_again(lab, "fab1")?;
     lab.sh(&["off", "fab3"])?;
     lab.ctl("fab2", &["node", "remove", "fab3"])?;
     flow::tcp(&start_workload(lab, "fab2", "c")?, &ends[0], 1000)
@@ -241,9 +296,7 @@ fn cloned() -> Result<()> {
     let [original, clone] = ["fab2", "fab3"].map(|host| lab.host_folder(host));
     lab.sh(&["stop", "fab2"])?;
     fs::create_dir(&clone)?;
-    run(std::process::Command::new("cp")
-        .arg("-a")
-        .args([&original.join("data"), &clone]))?;
+    copy(&original.join("data"), &clone)?;
     let config = fs::read_to_string(original.join("config.toml"))?;
     fs::write(
         clone.join("config.toml"),
@@ -257,6 +310,19 @@ fn cloned() -> Result<()> {
     lab.sh(&["stop", "fab2"])?;
     loses_no_ping(&ends, "100")?;
     lab.sh(&["start", "fab2"]).and_then(|()| lab.sh(&["stop", "fab3"]))?;
+    for name in ["node.der", "bootstrap.bin", "node.json"] {
+        fs::write(clone.join("data").join(name), "")?;
+        let config = clone.join("config.toml");
+        let checked = lab
+            .program("fab3", "fabric-node")
+            .arg("check")
+            .arg("--config")
+            .arg(config)
+            .output()?;
+        let text = String::from_utf8(checked.stdout)?;
+        contains(&text, &[&format!("{name} is damaged"), "fabric-node reset"])?;
+        ensure!(!checked.status.success() && !text.contains("purge"), "{text}");
+    }
     follow(lab, "fab3", "fabric-node reset --yes", "")?;
     flow::tcp(&start_workload(lab, "fab2", "c")?, &ends[0], 1000)
 }

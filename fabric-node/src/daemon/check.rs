@@ -49,6 +49,9 @@ pub(super) async fn check(settings: Settings, output: Output, out: &mut impl Wri
                 ("underlay", underlay(&config, &addresses).await),
                 ("clock", clock()),
             ];
+            if let Err(error) = membership::service::check_files(&config.node.data) {
+                outcomes.push(("data", Outcome::Failed(error.to_string())));
+            }
             outcomes.extend(membership::service::store_damage(&config.node.data).map(|damage| {
                 (
                     "store",

@@ -370,7 +370,7 @@ fn print_outcome(out: &mut impl Write, outcome: &Outcome, made: &str) -> io::Res
         Outcome::Already { node, cluster } => {
             writeln!(
                 out,
-                "already node {node} of cluster {} ({}); nothing was changed. If it was removed from there, run `fabric-node reset --yes` \
+                "already node {node} of cluster {} ({}); nothing was changed about its membership. If it was removed from there, run `fabric-node reset --yes` \
                  first",
                 cluster.name, cluster.id
             )

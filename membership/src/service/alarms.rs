@@ -93,7 +93,7 @@ fn lost_votes(state: &State) -> Option<Alarm> {
             "it copies the other anchors' votes within a minute if they run; if too many are lost or damaged, see `fabricctl cluster recover`"
         }
     };
-    let message = format!("this anchor does not vote, because its store was damaged; {then}");
+    let message = format!("this anchor does not vote, because its store was damaged or reverted; {then}");
     (state.has_lost_votes() && anchors.contains(&state.id())).then(|| alarm("anchor-votes-lost", message))
 }
 

@@ -42,7 +42,9 @@ pub use self::cluster::anchors::{Anchor, AnchorList};
 pub use self::cluster::reconfigure::ConfigChangeError;
 pub use self::cluster::removal::InvalidatedWrite;
 pub use self::cluster::upgrade::{Upgrade, UpgradeNode};
-pub use self::offline::{DataDirLock, delete_node, is_store_incomplete, lock_data_dir, node_of, store_damage};
+pub use self::offline::{
+    DataDirLock, check_files, delete_node, is_store_incomplete, lock_data_dir, node_of, store_damage,
+};
 use self::records::claiming::{self, Wanted};
 pub use self::records::history::HistoryError;
 pub use self::records::replicas::ReplicaPeers;

@@ -9,10 +9,14 @@ use crate::store::{Store, StoreError};
 
 /// The ID of the node that owns a data directory. Needs neither its key nor its store.
 pub fn node_of(data: &Path) -> Result<NodeId, StartError> {
-    let manifest = DataDir::at(data).manifest()?;
-    manifest
-        .map(|manifest| manifest.node)
+    DataDir::at(data)
+        .node_id()?
         .ok_or_else(|| StartError::NoNode(data.to_owned()))
+}
+
+/// Fails if a file other than the store would keep the node from starting.
+pub fn check_files(data: &Path) -> Result<(), StartError> {
+    Ok(DataDir::at(data).verified_node().map(drop)?)
 }
 
 /// Describes the damage to the store of a stopped node, if there is any.

@@ -14,7 +14,7 @@ use super::engine::Engine;
 use super::handlers::HandlerSlot;
 use super::network_runtime::NetworkRuntime;
 use super::records::{clocks, writing};
-use super::recovery::{damaged_store, superseded};
+use super::recovery::{damaged_store, split, superseded};
 use super::shared::disk::Disk;
 use super::shared::roster::Roster;
 use super::shared::state::{Identity, Parts, State, lock};
@@ -44,6 +44,10 @@ impl From<DataDirError> for StartError {
     fn from(error: DataDirError) -> Self {
         match error {
             DataDirError::Io(path, error) => Self::Io(path, error),
+            DataDirError::Damaged(..) | DataDirError::Key(..) => Self::Other(format!(
+                "{error}. Restore that file; or else remove this node with `fabricctl node remove` on an anchor, run \
+                 `fabric-node reset --yes` here, and join again"
+            )),
             other => Self::Other(other.to_string()),
         }
     }
@@ -75,7 +79,7 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     let network = NetworkRuntime::start().map_err(|error| StartError::Other(error.to_string()))?;
     let data_dir = DataDir::at(&config.data);
     let files = data_dir
-        .node()?
+        .verified_node()?
         .ok_or_else(|| StartError::NoNode(config.data.clone()))?;
     check_machine(
         &config.data,
@@ -191,6 +195,10 @@ pub(super) async fn start(config: Config, handler: CallHandler) -> Result<Member
     tokio::spawn(cancel_on_failure(
         state.stop.clone(),
         superseded::run(Arc::downgrade(&state), mesh.downgrade()),
+    ));
+    tokio::spawn(cancel_on_failure(
+        state.stop.clone(),
+        split::run(Arc::downgrade(&state), mesh.downgrade()),
     ));
     let engine = Mutex::new(Some(engine));
     publish_own_record(

@@ -18,7 +18,7 @@ use crate::wire::versions::FIRST;
 /// Anchor lists retained, including the current one. Claims acknowledged under them remain valid.
 const LISTS_MAX: usize = 64;
 /// The versions that a recovery skips, so that it is later than any change that only the lost anchors know.
-const RECOVERY_GAP: u64 = 1000;
+pub(crate) const RECOVERY_GAP: u64 = 1000;
 /// The number of anchors that a cluster grows to automatically.
 pub(crate) const DEFAULT_ANCHORS: usize = 3;
 

@@ -34,8 +34,8 @@ use crate::record::signed::{self, Signer};
 
 pub use acceptor::{AcceptorState, Reply, Request};
 pub use chain::{Chain, MergeOutcome, StoredChain};
-pub(crate) use cluster_config::DEFAULT_ANCHORS;
 pub use cluster_config::{AnchorEntry, AnchorList, ClusterConfig, InvalidChange, root_digest};
+pub(crate) use cluster_config::{DEFAULT_ANCHORS, RECOVERY_GAP};
 pub use proposal::{Proposal, ProposerAction};
 
 /// Maximum anchors in a cluster.

@@ -332,6 +332,7 @@ fn recovery_notice(state: &State, node: NodeId, since: u64) -> Option<RecoveryNo
     let anchor = config
         .anchors()
         .iter()
+        .filter(|anchor| anchor.node != node || config.anchors().len() == 1)
         .find_map(|anchor| roster.record(anchor.node))?
         .name
         .clone();

@@ -213,15 +213,23 @@ pub(crate) async fn ask_listener(
     key: &[u8; 32],
     hints: &[SocketAddr],
 ) -> Result<RenewalResponse, JoinError> {
+    let since = state.roster().config().version();
+    ask_listener_since(state, mesh, key, hints, since).await
+}
+
+/// Asks as a node whose configuration has the version `since`.
+pub(crate) async fn ask_listener_since(
+    state: &State,
+    mesh: &Mesh,
+    key: &[u8; 32],
+    hints: &[SocketAddr],
+    since: u64,
+) -> Result<RenewalResponse, JoinError> {
     let node = NodeId::of_key(key);
-    let (cluster, since, mut addresses) = {
+    let (cluster, mut addresses) = {
         let roster = state.roster();
         let addresses = roster.record(node).map(|record| record.addresses.clone());
-        (
-            roster.cluster().id,
-            roster.config().version(),
-            addresses.unwrap_or_default(),
-        )
+        (roster.cluster().id, addresses.unwrap_or_default())
     };
     for hint in hints
         .iter()

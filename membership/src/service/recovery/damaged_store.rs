@@ -9,7 +9,7 @@ use futures::future::join_all;
 use rand::seq::IteratorRandom as _;
 use serde::{Deserialize, Serialize};
 
-use super::catch_up;
+use super::{catch_up, superseded};
 use crate::consensus::config_change::{AcceptorState, DecidedChange};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
@@ -71,7 +71,7 @@ pub(crate) async fn wait_for_records(state: &State, mesh: &Mesh) -> Result<(), S
 
 /// Answers [`Request::Votes`].
 pub(crate) async fn serve_votes(state: &State) -> Result<Option<Votes>, String> {
-    if state.has_lost_votes() {
+    if state.check_may_vote().is_err() {
         return Ok(None);
     }
     let acceptor = state
@@ -85,12 +85,15 @@ pub(crate) async fn serve_votes(state: &State) -> Result<Option<Votes>, String> 
     }))
 }
 
-/// False only if the anchor says that it has lost its votes.
+/// False only if the anchor says that it does not vote, or has missed a recovery.
 pub(super) async fn can_vote(state: &State, mesh: &Mesh, anchor: NodeId) -> bool {
     if anchor == state.id() {
-        return !state.has_lost_votes();
+        return state.check_may_vote().is_ok();
     }
-    !matches!(rpc::ask::<Option<Votes>>(mesh, anchor, &Request::Votes).await, Ok(None))
+    match rpc::ask::<Option<Votes>>(mesh, anchor, &Request::Votes).await {
+        Ok(votes) => votes.is_some(),
+        Err(_) => !superseded::missed_recovery(state, mesh, anchor).await,
+    }
 }
 
 /// Copies the votes of enough other anchors to intersect every quorum.
@@ -122,6 +125,11 @@ pub(crate) async fn restore_votes(state: &Arc<State>, mesh: &Mesh) -> Result<(),
         resume_voting(&shared, store, &acceptor)
     };
     state.disk.run(install).await.map_err(|error| error.to_string())
+}
+
+pub(super) fn suspend_voting(state: &State, store: &Store) -> Result<(), StoreError> {
+    state.votes_lost.store(true, Ordering::SeqCst);
+    store.put(TABLE, VOTES_LOST, &[])
 }
 
 pub(super) fn resume_voting(state: &State, store: &Store, acceptor: &AcceptorState) -> Result<(), StoreError> {

@@ -3,4 +3,5 @@
 pub(crate) mod catch_up;
 pub(crate) mod damaged_store;
 pub(crate) mod quorum;
+pub(crate) mod split;
 pub(crate) mod superseded;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{catch_up, damaged_store, superseded};
+use super::superseded::{self, Answer};
+use super::{catch_up, damaged_store, split};
 use crate::consensus::claim::Claim;
 use crate::consensus::config_change::{AcceptorState, Chain, Removal};
 use crate::id::NodeId;
@@ -69,14 +70,14 @@ impl Membership {
         let anchors = self.cluster().anchors;
         let others = state.roster().others();
         let answers = join_all(others.iter().map(|node| superseded::probe(state, mesh, *node))).await;
-        let survivors = BTreeSet::from_iter(
-            others
-                .iter()
-                .zip(answers)
-                .filter_map(|(node, answers)| answers.then_some(*node)),
-        );
-        if let Some(notice) = state.superseded() {
-            return Err(RecoveryError::WouldSplit(notice.to_string()));
+        let mut survivors = BTreeSet::new();
+        // Only a fresh notice counts, because the node that recovered earlier may be lost too.
+        for (node, answer) in others.iter().zip(answers) {
+            match answer {
+                Answer::Silent => {}
+                Answer::Running => _ = survivors.insert(*node),
+                Answer::Recovered(notice) => return Err(RecoveryError::WouldSplit(notice.to_string())),
+            }
         }
         self.check_member()
             .map_err(|error| RecoveryError::WouldSplit(error.to_string()))?;
@@ -108,6 +109,7 @@ impl Membership {
         {
             tracing::warn!("recovering without the latest records of some survivors; see `fabricctl conflicts` there");
         }
+        split::remember(&self.0.state, &plan.lost).map_err(failed)?;
         let replacement = as_only_anchor(&self.0.state, &plan.lost, claims())?;
         self.replace_configuration(replacement).await?;
         Ok(plan)
@@ -136,9 +138,7 @@ impl Membership {
         let joined = join::join(&token, &state.key, &name, (from, state.wire), wallclock::since_epoch()).await;
         let grant = joined.map_err(setup::to_setup_error)?;
         let chain = grant.bootstrap.decrees.clone().map(Chain::restore);
-        let is_recovered = |chain: &Chain| {
-            chain.current().recovered_at() >= own.recovered_at().max(1) && chain.current().anchor(state.id()).is_none()
-        };
+        let is_recovered = |chain: &Chain| chain.current().recovered_at() >= own.recovered_at().max(1);
         let Some(chain) = chain.filter(is_recovered) else {
             return refuse(outdated);
         };
@@ -204,6 +204,11 @@ impl Replacement {
     /// Runs on the store thread, so that no vote intervenes. Writing the chain commits the recovery.
     fn install(self, state: &Arc<State>, store: &Store) -> Result<(), StoreError> {
         let _keys_stay = lock(&state.authority_lock);
+        // A node that is an anchor of the configuration that it joins has voted in it, before its disk was reverted.
+        let has_lost_votes = self.authority.is_none() && self.chain.current().anchor(state.id()).is_some();
+        if has_lost_votes {
+            damaged_store::suspend_voting(state, store)?;
+        }
         if let Some(files) = self.authority {
             state.data_dir.store_authority(&files).map_err(std::io::Error::other)?;
             state.add_authority(authority::restore_stored(self.bootstrap.cluster.id, files));
@@ -212,7 +217,10 @@ impl Replacement {
         reconfigure::write_chain(store, &self.chain.to_stored())?;
         state.roster().replace(self.bootstrap, self.chain);
         state.set_superseded(None);
-        damaged_store::resume_voting(state, store, &AcceptorState::default())
+        match has_lost_votes {
+            true => Ok(()),
+            false => damaged_store::resume_voting(state, store, &AcceptorState::default()),
+        }
     }
 }
 

@@ -1,14 +1,16 @@
 //! Finds out that the cluster was recovered without this node. The mesh only reports refused certificates, so the node
 //! asks the join listeners of other members, which it knows by their keys.
 
+use std::net::SocketAddr;
 use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::join_all;
 use rand::seq::IteratorRandom as _;
 
+use crate::consensus::config_change::RECOVERY_GAP;
 use crate::id::NodeId;
-use crate::join::{Denied, JoinError};
+use crate::join::{Denied, JoinError, RecoveryNotice};
 use crate::mesh::{Mesh, WeakMesh};
 use crate::service::ca::renewal;
 use crate::service::cluster::maintenance;
@@ -27,7 +29,7 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
             return;
         };
         let before = std::mem::replace(&mut refusals, renewal::refusals(&state));
-        if before == refusals || state.superseded().is_some() {
+        if before == refusals {
             continue;
         }
         let absent = state
@@ -43,21 +45,48 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     }
 }
 
-/// Returns whether the member's daemon answers, whatever its certificate is.
-pub(super) async fn probe(state: &State, mesh: &Mesh, node: NodeId) -> bool {
+/// How a member's daemon answers, whatever its certificate is.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Silent,
+    Running,
+    Recovered(RecoveryNotice),
+}
+
+pub(super) async fn probe(state: &State, mesh: &Mesh, node: NodeId) -> Answer {
     let Some(key) = maintenance::key_of(state, node) else {
-        return false;
+        return Answer::Silent;
     };
     let version = state.roster().config().version();
     match renewal::ask_listener(state, mesh, &key, &[]).await {
         // This node may have joined the recovered cluster meanwhile.
         Err(JoinError::Denied(Denied::Superseded(notice))) if state.roster().config().version() == version => {
-            tracing::warn!("{notice}");
-            state.set_superseded(Some(notice));
-            state.members_changed();
-            true
+            if state.superseded().as_ref() != Some(&notice) {
+                tracing::warn!("{notice}");
+                state.set_superseded(Some(notice.clone()));
+                state.members_changed();
+            }
+            Answer::Recovered(notice)
         }
-        Ok(_) | Err(JoinError::Denied(_)) => true,
-        Err(_) => rpc::ask::<u64>(mesh, node, &Request::Time).await.is_ok(),
+        Ok(_) | Err(JoinError::Denied(_)) => Answer::Running,
+        Err(_) => rpc::ask::<u64>(mesh, node, &Request::Time)
+            .await
+            .map_or(Answer::Silent, |_| Answer::Running),
     }
+}
+
+/// Whether a member runs on a disk from before this node's last recovery, as after it was reverted to a snapshot.
+pub(super) async fn missed_recovery(state: &State, mesh: &Mesh, node: NodeId) -> bool {
+    let was_recovered = state.roster().config().recovered_at() > 0;
+    match maintenance::key_of(state, node) {
+        Some(key) if was_recovered => !knows_recovery(state, mesh, &key, &[]).await,
+        _ => false,
+    }
+}
+
+/// Whether a node has been through as many recoveries as this one.
+pub(super) async fn knows_recovery(state: &State, mesh: &Mesh, key: &[u8; 32], hints: &[SocketAddr]) -> bool {
+    let since = state.roster().config().recovered_at().saturating_sub(RECOVERY_GAP / 2);
+    let answer = renewal::ask_listener_since(state, mesh, key, hints, since).await;
+    matches!(answer, Err(JoinError::Denied(Denied::Superseded(_))))
 }

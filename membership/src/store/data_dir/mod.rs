@@ -11,6 +11,7 @@
 //! | `api.bin` | the certificate of its API, with the names that it is for |
 //! | `bootstrap.bin` | [`Bootstrap`]: the cluster and its nodes, for a start with an empty store |
 //! | `seeds.bin` | the addresses from the last token that a member was given |
+//! | `lost.bin` | the addresses of the nodes that this node's recovery removed |
 //! | `authority.key`, `authority.der` | the cluster's CA, on anchors only |
 //! | `authority-2.key`, `authority-2.der` | a further CA, during and after a rotation; up to 9 slots |
 //! | `authority.for`, `authority-2.for` | the anchors and roots that a CA prepared for a rotation is bound to |
@@ -36,6 +37,7 @@ pub(crate) use self::authorities::AuthorityFiles;
 use self::authorities::CA_SLOTS;
 use crate::consensus::config_change::StoredChain;
 use crate::id::{ClusterId, Label, NodeId};
+use crate::pki::Leaf;
 use crate::pki::identity::{KeyError, NodeKey};
 use crate::record::node::{Cluster, NodeRecord};
 
@@ -195,6 +197,23 @@ impl DataDir {
             bootstrap: self.bootstrap()?,
             authorities: self.authorities()?,
         }))
+    }
+
+    /// Like [`Self::node`], but also parses the certificate.
+    pub(crate) fn verified_node(&self) -> Result<Option<NodeFiles>, DataDirError> {
+        let files = self.node()?;
+        if let Some(files) = &files {
+            Leaf::parse(&files.certificate).map_err(|error| self.damaged(CERTIFICATE, error))?;
+        }
+        Ok(files)
+    }
+
+    /// The node's ID, from its key if the manifest is damaged.
+    pub(crate) fn node_id(&self) -> Result<Option<NodeId>, DataDirError> {
+        match self.manifest() {
+            Err(error @ DataDirError::Damaged(..)) => Ok(Some(self.key(KEY)?.ok_or(error)?.id())),
+            manifest => Ok(manifest?.map(|manifest| manifest.node)),
+        }
     }
 
     /// Reads the saved cluster state.

@@ -8,15 +8,32 @@ use std::{fs, io};
 use super::{DataDir, DataDirError};
 use crate::id::NodeId;
 
+const LOST: &str = "lost.bin";
 const SEEDS: &str = "seeds.bin";
 const DAMAGED_STORE: &str = "store.redb.damaged";
 const STORE_INCOMPLETE: &str = "store.incomplete";
-pub(super) const FILES: [&str; 3] = [SEEDS, DAMAGED_STORE, STORE_INCOMPLETE];
+pub(super) const FILES: [&str; 4] = [LOST, SEEDS, DAMAGED_STORE, STORE_INCOMPLETE];
 
 impl DataDir {
     /// The addresses from the last token that this member was given.
     pub(crate) fn seeds(&self) -> BTreeMap<NodeId, Vec<SocketAddr>> {
-        let bytes = self.read(SEEDS).ok().flatten();
+        self.addresses(SEEDS)
+    }
+
+    /// The last addresses of the nodes that this node's recovery removed.
+    pub(crate) fn lost_nodes(&self) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+        self.addresses(LOST)
+    }
+
+    pub(crate) fn store_lost_nodes(&self, nodes: &BTreeMap<NodeId, Vec<SocketAddr>>) -> Result<(), DataDirError> {
+        self.write(
+            LOST,
+            &postcard::to_stdvec(nodes).map_err(|error| self.damaged(LOST, error))?,
+        )
+    }
+
+    fn addresses(&self, name: &str) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+        let bytes = self.read(name).ok().flatten();
         bytes
             .and_then(|bytes| postcard::from_bytes(&bytes).ok())
             .unwrap_or_default()
