@@ -157,6 +157,8 @@ pub const SERVICE_LISTED: u32 = 1 << 9;
 pub const SHARD_SHIFT: u32 = 24;
 /// In a value of `SERVICE_BACKENDS`, above the backend's port: it gets new connections.
 pub const BACKEND_ACTIVE: u32 = 1 << 16;
+/// In the same value: the backend is outside the domain.
+pub const BACKEND_EXTERNAL: u32 = 1 << 17;
 
 /// The entry translates replies.
 pub const TRANSLATION_REPLY: u32 = 1;

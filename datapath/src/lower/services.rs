@@ -1,10 +1,10 @@
 //! Lowers load balancers to services and pools.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use datapath_common::nat::{
-    BACKEND_ACTIVE, NatKey, SERVICE_LISTED, SERVICE_RESTRICTED, SHARD_SHIFT, Service, ServiceKey,
+    BACKEND_ACTIVE, BACKEND_EXTERNAL, NatKey, SERVICE_LISTED, SERVICE_RESTRICTED, SHARD_SHIFT, Service, ServiceKey,
 };
 use membership::id::NodeId;
 use overlay::forwarding::edge::{Balancer, Frontend};
@@ -29,6 +29,8 @@ pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
         .values()
         .filter(|member| member.host_labels.is_some());
     let hosts = BTreeMap::from_iter(host_ports.map(|member| (member.host, &*member.addresses)));
+    let specs = local.edge.balancers.values().map(|balancer| &balancer.spec);
+    let external = BTreeSet::from_iter(specs.flat_map(|spec| spec.backends.external.iter().copied()));
     for (name, balancer) in &local.edge.balancers {
         let spec = &balancer.spec;
         let timeout = spec.affinity_timeout.map_or(0, AffinityTimeout::seconds);
@@ -50,9 +52,11 @@ pub(super) fn lower(local: &LocalEdge, tables: &mut Tables) -> Pools {
                     (port.protocol as u32) << 16 | u32::from(number.get()),
                     address(frontend.address),
                 );
-                let is_listed = timeout != 0 || targets.iter().any(|target| target.port(port) != port.target());
+                let is_listed = timeout != 0
+                    || targets.iter().any(|target| external.contains(&target.address))
+                    || targets.iter().any(|target| target.port(port) != port.target());
                 if is_listed && tables.service_backends.len() < ENTRIES_MAX {
-                    list_backends(key, port, &targets, tables);
+                    list_backends(key, port, &targets, &external, tables);
                 }
                 if tables.source_ranges.len() < ENTRIES_MAX {
                     add_source_ranges(key, spec, tables);
@@ -114,12 +118,20 @@ fn add_pools(targets: &[Target<'_>], pools: &mut Pools) -> Vec<u64> {
 }
 
 /// Inactive backends are listed too, because a gateway node may still choose one.
-fn list_backends(service: NatKey, port: &ServicePort, targets: &[Target<'_>], tables: &mut Tables) {
+fn list_backends(
+    service: NatKey,
+    port: &ServicePort,
+    targets: &[Target<'_>],
+    external: &BTreeSet<IpAddr>,
+    tables: &mut Tables,
+) {
     tables.service_backends.extend(targets.iter().map(|target| {
         let address = address(target.address);
         (
             ServiceKey { service, address },
-            u32::from(target.port(port)) | flag(target.is_active, BACKEND_ACTIVE),
+            u32::from(target.port(port))
+                | flag(target.is_active, BACKEND_ACTIVE)
+                | flag(external.contains(&target.address), BACKEND_EXTERNAL),
         )
     }));
 }

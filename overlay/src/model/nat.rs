@@ -82,7 +82,8 @@ pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Ou
                         destination,
                         ..sent.clone()
                     },
-                ),
+                )
+                .map(below_ephemeral_ports),
                 _ => deliver(domain, sent, destination),
             })
             .collect(),
@@ -90,6 +91,17 @@ pub fn outcomes(domain: &Forwarding, host: &Ports, sent: &Flow) -> Vec<Result<Ou
         (None, Some(gateway)) if is_outside(to) => vec![outbound(domain, gateway, host, sent)],
         (None, _) => vec![deliver(domain, sent, sent.destination)],
     }
+}
+
+/// A connection to an external backend must not share its tuple with a direct one.
+fn below_ephemeral_ports(mut outcome: Outcome) -> Outcome {
+    let source = outcome.flow.source;
+    if source.port() > 32_767 {
+        outcome
+            .snat
+            .get_or_insert_with(|| vec![(source.ip(), 1024).into()..=(source.ip(), 32_767).into()]);
+    }
+    outcome
 }
 
 /// The backends, if the packet is addressed to a load balancer.

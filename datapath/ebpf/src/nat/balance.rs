@@ -3,8 +3,8 @@
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{
-    BACKEND_ACTIVE, CHUNK, MAGLEV_CHUNKS, PoolKey, SERVICE_LISTED, SERVICE_RESTRICTED, SERVICE_SHARDS, SHARD_SHIFT,
-    Service, ServiceKey, maglev_slot, shard,
+    BACKEND_ACTIVE, BACKEND_EXTERNAL, CHUNK, MAGLEV_CHUNKS, PoolKey, SERVICE_LISTED, SERVICE_RESTRICTED,
+    SERVICE_SHARDS, SHARD_SHIFT, Service, ServiceKey, maglev_slot, shard,
 };
 use datapath_common::{Address, Reason};
 
@@ -94,15 +94,20 @@ fn pool(walk: &mut Walk, service: &Service, port: u32) -> u64 {
         .map_or(service.pool, |entry| unsafe { (*entry).pool })
 }
 
-/// Writes the port of the chosen backend.
+/// Writes the port of the chosen backend, and returns whether that is outside the domain.
 #[inline(never)]
-pub fn set_target_port(walk: &mut Walk, service: &Service) {
+pub fn set_target_port(walk: &mut Walk, service: &Service) -> bool {
     let listed = match service.options() & SERVICE_LISTED {
         0 => 0,
-        _ => listed_backend(walk) as u16,
+        _ => listed_backend(walk),
     };
-    let port = if listed == 0 { service.target_port } else { listed };
+    let port = if listed as u16 == 0 {
+        service.target_port
+    } else {
+        listed as u16
+    };
     walk.nat.leaves.ports = walk.nat.subject.ports & !0xffff | u32::from(port);
+    listed & BACKEND_EXTERNAL != 0
 }
 
 /// The chosen backend's value in `SERVICE_BACKENDS`, or 0.

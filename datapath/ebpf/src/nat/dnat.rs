@@ -62,7 +62,9 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
         answer::refuse(walk);
         return Err(reason);
     }
-    balance::set_target_port(walk, service);
+    if balance::set_target_port(walk, service) {
+        return ports::avoid_ephemeral(walk, TRANSLATION_SERVICE);
+    }
     // A backend would answer its own address without sending the reply.
     if owner::has(
         walk.source_vni,

@@ -1,6 +1,7 @@
 //! Finds a source port whose reply tuple is free: a preferred one, then some by hash, and as a last resort all in turn.
 
 use core::ffi::c_void;
+use core::ops::Range;
 
 use aya_ebpf::helpers::bpf_loop;
 use datapath_common::connection::elapsed;
@@ -21,6 +22,7 @@ use crate::conntrack::{connection, limit};
 use crate::parse::transport::is_icmp;
 
 const PORTS: u32 = 1 << 16;
+const FIRST_EPHEMERAL: u32 = 1 << 15;
 /// A quarter of the ports in TIME-WAIT suit a SYN, so these attempts miss them all once in 10^8 times.
 const SAFE_ATTEMPTS: u32 = FRESH_ATTEMPTS + 64;
 const HASHED_ATTEMPTS: u32 = 8;
@@ -28,22 +30,34 @@ const HASHED_ATTEMPTS: u32 = 8;
 /// Reserves the reply tuple of a connection whose source address stays. Its port changes only if the tuple is in use.
 #[inline(always)]
 pub fn keep_source(walk: &mut Walk, flags: u32) -> Result<(), Reason> {
-    keep(walk, flags, FIRST_PORT, walk.owner.domain)
+    keep(walk, flags, FIRST_PORT..PORTS, walk.owner.domain)
 }
 
-/// The same for a connection of the host's own stack, among the ports of mode `host`.
+/// Takes a port below the ephemeral ranges. A connection that a gateway translates again keeps no entry for this tuple, so
+/// the client's next direct connection from the same port would not notice the clash.
+#[inline(always)]
+pub fn avoid_ephemeral(walk: &mut Walk, flags: u32) -> Result<(), Reason> {
+    keep(walk, flags, FIRST_PORT..FIRST_EPHEMERAL, walk.owner.domain)
+}
+
+/// Like [`keep_source`], for a connection of the host's own stack, among the ports of mode `host`.
 #[inline(always)]
 pub fn keep_host_port(walk: &mut Walk, first: u32) -> Result<(), Reason> {
-    keep(walk, TRANSLATION_SNAT, first, 0)
+    keep(walk, TRANSLATION_SNAT, first..PORTS, 0)
 }
 
 #[inline(always)]
-fn keep(walk: &mut Walk, flags: u32, first: u32, reply_domain: u32) -> Result<(), Reason> {
+fn keep(walk: &mut Walk, flags: u32, Range { start: first, end }: Range<u32>, reply_domain: u32) -> Result<(), Reason> {
     let search = &mut walk.nat.search;
-    (search.block_size, search.first, search.ports) = (0, first, PORTS - first);
+    (search.block_size, search.first, search.ports) = (0, first, end - first);
     (search.common, search.gap) = (0, 0);
     (search.flags, search.reply_domain) = (flags, reply_domain);
-    search.position = (walk.nat.subject.ports >> 16).wrapping_sub(first);
+    let port = walk.nat.subject.ports >> 16;
+    search.position = if port < end {
+        port.wrapping_sub(first)
+    } else {
+        (port - end) % search.ports.max(1)
+    };
     run(walk, true)
 }
 
