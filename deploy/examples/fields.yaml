@@ -131,6 +131,10 @@ spec:
   # Up to 32 further DNS names, which several endpoints may share. Needs cluster version 7.
   #aliases: [www]
 
+  # The name for DHCP and reverse lookups, and its own DHCP settings; see deploy/guide/workloads.md. Both need cluster version 8.
+  #hostname: web.example.org
+  #dhcp: { dnsServers: [10.0.0.53], nextServer: 10.0.0.69, options: [{ code: 67, text: ipxe.efi }] }
+
   # Written by fabric-cni, whose garbage collection deletes only endpoints that have it.
   #container: { node: g5qyputdffj5, id: 3f1c9a7be204, interface: eth0, network: example }
 ---
@@ -225,6 +229,8 @@ spec:
   # The VLAN on that interface. Needs cluster version 8.
   #vlan: 30
   nextHops: [203.0.113.1]
+  # Up to 64 destinations behind other routers on that segment. Needs cluster version 8.
+  #routes: [{ prefix: 172.16.0.0/24, via: 203.0.113.2 }]
   # `bgp: {}` replaces interface and nextHops, and makes all nodes active; see deploy/guide/bgp.md. Needs cluster version 7.
   snatAddresses: [203.0.113.10]
   # For floating IPs and external load balancers.
@@ -294,7 +300,8 @@ spec:
   # none or clientAddress.
   #affinity: none
   #affinityTimeout: 3h
-  #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s }
+  # `timeout`, `rise`, `fall` and the type udp need cluster version 8.
+  #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s, timeout: 500ms, rise: 1, fall: 2 }
 
 ---
 # A Function is not written by hand: `fabricctl function push` creates it.

@@ -293,6 +293,9 @@ fn apply(installed: &mut Forwarding, change: Change) {
     let aliases = std::mem::take(&mut installed.zone.aliases).into_iter();
     zone.aliases
         .extend(aliases.filter(|(name, _)| !change.endpoints.contains(name)));
+    let hostnames = std::mem::take(&mut installed.zone.hostnames).into_iter();
+    zone.hostnames
+        .extend(hostnames.filter(|(name, _)| !change.endpoints.contains(name)));
     *installed = Forwarding {
         zone,
         names,

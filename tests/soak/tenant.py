@@ -182,6 +182,7 @@ class NatTenant(Tenant):
     """A client, load-balanced backends and two guests that take turns holding a floating IP, behind mode `nat`.
 
     The first tenant's client also reaches the backends through a node port of API_HOST.
+    The second has static routes on its gateway, and floating IPs as its load balancer's external addresses.
     With `bulk`, two more guests serve the bulk of idle connections, behind addresses that no event changes.
     """
 
@@ -217,7 +218,9 @@ class NatTenant(Tenant):
         return [guest, self.outside, *peers.get(guest.role, [])]
 
     def uplink(self):
-        return dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1))
+        hops = zip(outside.PREFIXES, external(1), strict=True)
+        routes = [dict(prefix=prefix, via=via) for prefix, via in hops if self.index == 1]
+        return dict(nodes=outside.GATEWAY_NODES, interface="ext0", nextHops=external(1), routes=routes)
 
     def gateway(self):
         pool = [f"{self.pool[0]}/29", f"{self.pool[1]}/125"]
@@ -226,7 +229,11 @@ class NatTenant(Tenant):
     def objects(self):
         yield from super().objects()
         yield from floating_ips("moving", self.floating, self.holder)
-        yield load_balancer("web", self.internal + self.public, self.draining, node_ports=bool(self.host_port))
+        if is_indirect := self.index == 1:
+            for family, address, target in zip(["ipv4", "ipv6"], self.public, self.internal, strict=True):
+                yield "FloatingIP", f"web-{family}", dict(gateway="out", address=address, innerAddress=target)
+        addresses = self.internal if is_indirect else self.internal + self.public
+        yield load_balancer("web", addresses, self.draining, node_ports=bool(self.host_port))
         if self.host_port:
             spec = dict(network=NETWORKS[FRONT], addresses=self.host_port, labels=dict(role="client", host="yes"))
             yield "Endpoint", "host", spec | dict(binding=dict(node=API_HOST, host=True))

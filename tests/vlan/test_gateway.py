@@ -1,10 +1,12 @@
 """Gateways with `vlan`, on the interface that also carries the underlay and a provider network."""
 
+from contextlib import closing
+
 import campus
 from campus import BULK, EDGE, FRONT, HOSTS, LAN, Station, addresses, db, desk, remote, web
 
 import lab
-from bgp.traffic import exchange
+from bgp.traffic import PORT, Connection, Servers, exchange
 from lab import eventually
 
 job = Station("job", FRONT, 11, domain="tenant")
@@ -66,6 +68,38 @@ class Gateway(campus.Case):
                 for connection in self.connect(peer, job, floating):
                     connection.transfer(BULK)
         self.assert_broadcasts_arrive_once(web, db, desk)
+
+    def test_route_to_a_second_router(self):
+        snat, hidden = addresses(EDGE, 10), addresses(77, 1)
+        second = Station("second", EDGE, 2).as_machine(self.addCleanup)
+        lab.ip(second.name, *(f"address add {address} dev eth0" for address in hidden))
+        routes = [
+            dict(prefix=prefix, via=via) for prefix, via in zip(campus.prefixes(77), second.addresses, strict=True)
+        ]
+        self.add_gateway(EDGE, mode="nat", snatAddresses=snat, routes=routes)
+        exchange(self.connect(job, remote, sources=snat))
+        for address in hidden:
+            eventually(lambda address=address: job.pings(address))
+
+    def test_floating_ip_of_a_load_balancer_with_udp_checks(self):
+        def states():
+            backends = lab.query(f"get loadbalancer {job.domain}/service", "fab2")["status"]["backends"]
+            return {backend["state"] for backend in backends}
+
+        internal, floating = addresses(FRONT, 100), addresses(EDGE, 48)
+        self.add_gateway(EDGE, mode="nat", poolAddresses=floating)
+        spec = dict(addresses=internal, ports=[f"{PORT}/udp"], backends=dict(addresses=job.addresses))
+        self.add(("LoadBalancer", "service", spec | dict(healthCheck=dict(type="udp", rise=2, fall=1))))
+        for name, address, inner in zip(("ipv4", "ipv6"), floating, internal, strict=True):
+            self.add(("FloatingIP", name, dict(gateway="out", address=address, innerAddress=inner)))
+        eventually(states, {"unhealthy"})
+        with closing(Servers([job.name])):
+            eventually(states, {"healthy"})
+        lab.apply(self.domain, ("LoadBalancer", "service", spec | dict(ports=[PORT])))
+        with closing(Servers([job.name])) as servers:
+            for path in remote.paths(floating):
+                with Connection(servers, path) as connection:
+                    exchange([connection])
 
     def test_refusals(self):
         for spec in dict(mode="host"), dict(mode="routed", nodes=HOSTS, bgp={}):

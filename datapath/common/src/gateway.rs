@@ -123,6 +123,8 @@ pub const GATEWAY_SNAT4: u32 = 2;
 pub const GATEWAY_SNAT6: u32 = 4;
 /// `Gateway::flags`: all nodes are active, and use learned routes.
 pub const GATEWAY_BGP: u32 = 8;
+/// `Gateway::flags`: the gateway has entries of the kind [`EXTERNAL_ROUTE`].
+pub const GATEWAY_ROUTES: u32 = 16;
 
 /// An SNAT address.
 pub const EXTERNAL_SNAT: u32 = 1;
@@ -134,6 +136,8 @@ pub const EXTERNAL_SERVICE: u32 = 3;
 pub const EXTERNAL_ROUTED: u32 = 4;
 /// The upstream router's next hop to routed prefixes.
 pub const EXTERNAL_VIRTUAL: u32 = 5;
+/// A static route on the external segment. `RouteKey::router` is the sender's VNI, and `External::inner` the next hop.
+pub const EXTERNAL_ROUTE: u32 = 6;
 
 /// The address belongs to a node.
 pub const HOST_ROUTE_NODE: u32 = 1;

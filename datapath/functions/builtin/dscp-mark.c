@@ -3,13 +3,13 @@
 #include "fabric.h"
 
 struct config {
-	u64 dscp;
+	u64 dscp, sent, received;
 };
 
 static int run(struct __sk_buff *skb, struct fabric_packet *packet, const struct config *config)
 {
 	(void)skb;
-	if (packet->ip_version)
+	if (packet->ip_version && (packet->flags & FABRIC_OUTGOING ? config->sent : config->received))
 		fabric_set_dscp(packet, config->dscp);
 	return FABRIC_NEXT;
 }

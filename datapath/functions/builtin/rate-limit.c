@@ -8,7 +8,7 @@
 #define DEFAULT_BURST (SECOND / 4)
 
 struct config {
-	u64 bits_per_second, burst_bytes;
+	u64 bits_per_second, burst_bytes, sent, received;
 };
 
 struct key {
@@ -43,6 +43,9 @@ FABRIC_INLINE u64 duration(const struct config *config, u64 bytes)
 static int run(struct __sk_buff *skb, struct fabric_packet *packet, const struct config *config)
 {
 	(void)skb;
+	if (!(packet->flags & FABRIC_OUTGOING ? config->sent : config->received))
+		return FABRIC_NEXT;
+
 	volatile u64 *bucket = find_bucket(packet);
 	if (!bucket)
 		return FABRIC_DROP;

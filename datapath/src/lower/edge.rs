@@ -150,6 +150,7 @@ impl LocalEdge {
             domain: self.ids.domain,
             flags: flag(host, map::GATEWAY_HOST)
                 | flag(spec.bgp.is_some(), map::GATEWAY_BGP)
+                | flag(!spec.routes.is_empty(), map::GATEWAY_ROUTES)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv4), map::GATEWAY_SNAT4)
                 | flag(spec.snat_addresses.iter().any(IpAddr::is_ipv6), map::GATEWAY_SNAT6),
             nodes: std::array::from_fn(|position| match gateway.nodes.get(position) {
@@ -164,6 +165,9 @@ impl LocalEdge {
             .filter_map(|network| Some(self.segments.get(network)?.0))
             .collect();
         tables.gateways.extend(vnis.iter().map(|vni| (*vni, value)));
+        if gateway.position().is_some() {
+            vnis.iter().for_each(|vni| self.external_routes(*vni, gateway, tables));
+        }
         let Some(&vni) = vnis.first() else { return };
         let mut add = |prefix: IpNet, kind| {
             tables.externals.insert(
@@ -187,6 +191,18 @@ impl LocalEdge {
             .frontends()
             .filter(|it| spec.pool_contains(it.address))
             .for_each(|it| add(it.address.into(), map::EXTERNAL_SERVICE));
+    }
+
+    fn external_routes(&self, vni: u32, gateway: &Gateway, tables: &mut Tables) {
+        for route in gateway.spec.routes.iter() {
+            let mut key = routes::key(&route.prefix.net());
+            key.data.router = vni.to_be_bytes();
+            let value = External {
+                inner: address(route.via),
+                ..self.external(vni, map::EXTERNAL_ROUTE)
+            };
+            tables.externals.insert(key, value);
+        }
     }
 
     fn member(&self, member: &EdgeEndpoint, gateway: &Gateway, tables: &mut Tables) {

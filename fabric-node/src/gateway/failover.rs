@@ -160,10 +160,14 @@ fn uplinks(local: &LocalEndpoints, is_stopped: impl Fn(&NodeId) -> bool) -> (BTr
                 own: gateway.position(),
                 interface: gateway.spec.device().unwrap_or_default(),
                 next_hops: gateway.spec.next_hops.to_vec(),
+                route_hops: BTreeSet::new(),
                 addresses: BTreeSet::new(),
                 encryption,
             });
             uplink.encryption = uplink.encryption.max(encryption);
+            uplink
+                .route_hops
+                .extend(gateway.spec.routes.iter().map(|route| route.via));
             uplink.addresses.extend(edge.announced(&gateway.spec));
         }
     }

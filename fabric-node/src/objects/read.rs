@@ -223,6 +223,12 @@ impl<'a> Reader<'a> {
                 .map(|ip| ip.to_string())
                 .collect(),
             attachment: attachment.map(|(node, published)| self.attachment(*node, published)),
+            attached_at: attachment.and_then(|(node, _)| self.attached_at(&view.domain, name, *node)),
+            standby: endpoint
+                .into_iter()
+                .flat_map(|seen| seen.standby.keys())
+                .filter_map(|node| self.ready_node(&view.domain, name, *node))
+                .collect(),
             vni: segment.map(|segment| segment.vni.get()),
             mtu: segment.map(|segment| segment.mtu),
             ..ObjectStatus::default()
@@ -246,6 +252,24 @@ impl<'a> Reader<'a> {
             counter: attachment.counter,
             binding: binding::describe(&attachment.binding),
         }
+    }
+
+    fn attached_at(&self, domain: &Label, name: &Label, node: NodeId) -> Option<String> {
+        let (scope, key) = (Scope::Domain(domain.clone()), overlay::fact::Attachment::key(name));
+        self.store
+            .membership
+            .read(|replica| Some(rfc3339(replica.fact(&scope, node, &key)?.stamp)))
+    }
+
+    /// The node's name, unless it is not live or is still setting up the endpoint's port.
+    fn ready_node(&self, domain: &Label, name: &Label, node: NodeId) -> Option<String> {
+        let (member, scope) = (self.members.get(&node)?, Scope::Domain(domain.clone()));
+        let bound = self
+            .store
+            .membership
+            .read(|replica| Bound::read(replica, &scope, node, name));
+        let is_ready = peer_state(member.liveness) == PeerState::Live && bound.is_none_or(|bound| bound.is_ready);
+        is_ready.then(|| member.record.name.to_string())
     }
 
     /// Says what a bound endpoint waits for, and why one of its nodes cannot attach it.

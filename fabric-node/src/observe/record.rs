@@ -250,7 +250,7 @@ fn resolve(view: &View, mut name: DnsName, object: impl Fn(Label) -> Option<Vec<
         let aliased = view
             .endpoints
             .values()
-            .filter(|it| it.spec.aliases.iter().any(|it| qualified(it) == wanted));
+            .filter(|it| it.spec.dns_names().any(|it| qualified(it) == wanted));
         let found = fixed
             .chain(label.and_then(&object).unwrap_or_default())
             .chain(aliased.flat_map(|it| it.addresses()));

@@ -88,6 +88,8 @@ pub(crate) struct Domain {
     /// The endpoints of each qualified alias, and the aliases of each endpoint.
     aliased: HashMap<String, BTreeSet<EndpointName>>,
     aliases: BTreeMap<EndpointName, Vec<String>>,
+    /// The qualified `hostname` of the endpoints that have one.
+    pub(crate) hostnames: BTreeMap<EndpointName, String>,
     /// The shared addresses that local endpoints hold.
     held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
     pub(crate) edge: Arc<Edge>,
@@ -238,6 +240,10 @@ impl Domain {
             }
             self.aliases.insert(endpoint.clone(), aliases);
         }
+        for (endpoint, hostname) in &forwarding.zone.hostnames {
+            self.hostnames
+                .insert(endpoint.clone(), hostname.qualified(forwarding.domain.as_str()));
+        }
         let zones = BTreeMap::from_iter(forwarding.networks.values().map(|it| (it.vni, it.conntrack_zone)));
         for ((vni, mac), station) in stations {
             if let Some(zone) = zones
@@ -260,6 +266,7 @@ impl Domain {
     fn remove(&mut self, endpoint: &EndpointName) {
         self.held.remove(endpoint);
         self.zones.remove(endpoint);
+        self.hostnames.remove(endpoint);
         for alias in self.aliases.remove(endpoint).into_iter().flatten() {
             if self
                 .aliased
@@ -348,26 +355,5 @@ impl Network {
             .iter()
             .find(|subnet| subnet.contains(address))
             .map(|subnet| self.services.address(*subnet))
-    }
-
-    /// The search domain to offer.
-    pub(crate) fn search_domain(&self) -> Option<&str> {
-        self.services.dns.as_ref().map(|_| self.zone.as_str())
-    }
-}
-
-impl Workload {
-    /// The resolvers to offer: the configured ones, or else the network's own, one per family.
-    pub(crate) fn resolvers(&self) -> Vec<IpAddr> {
-        let services = &self.network.services;
-        if let Some(dhcp) = services.dhcp.as_ref().filter(|dhcp| !dhcp.dns_servers.is_empty()) {
-            return dhcp.dns_servers.to_vec();
-        }
-        let addresses = self.port.addresses.keys().filter(|_| services.dns.is_some());
-        let mut own: Vec<IpAddr> = addresses
-            .filter_map(|address| self.network.service_address(*address))
-            .collect();
-        own.dedup_by_key(|address| address.is_ipv4());
-        own
     }
 }

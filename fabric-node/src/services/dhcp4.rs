@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use datapath::Reason;
 use dhcproto::v4::borrowed::Message as Request;
-use dhcproto::v4::{self, DhcpOption, Message, MessageType as Type, Opcode, OptionCode};
+use dhcproto::v4::{self, DhcpOption, Message, MessageType as Type, Opcode, OptionCode, UnknownOption};
 use dhcproto::{Encodable as _, Name};
 use ipnet::{IpNet, Ipv4Net};
 use overlay::object::services::Dhcp;
 
 use super::frame::{BROADCAST, Envelope};
+use super::offer::CustomOptions;
 use crate::reconcile::directory::Workload;
 
 /// Long, so that guests keep their addresses while the daemon is down.
@@ -21,6 +22,12 @@ pub(super) const REBIND_SECONDS: u32 = 2 * RENEW_SECONDS;
 
 const MAGIC_OFFSET: usize = 236;
 const IP_AND_UDP: usize = 28;
+const ROUTER_OPTION: u16 = 3;
+const DOMAIN_NAME_OPTION: u16 = 15;
+const LEASE_TIME_OPTION: u16 = 51;
+const BOOT_FILE_OPTION: u16 = 67;
+/// The size of the header's `file` field.
+const FILE_FIELD: usize = 128;
 
 /// The reply frame; none for a release or decline.
 pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, message: &[u8]) -> Result<Option<Vec<u8>>, Reason> {
@@ -51,14 +58,18 @@ pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, message: &[u8]) -> Result
         _ => return Err(Reason::ServiceMalformed),
     };
     let mut reply = Reply::new(&request, kind, server);
+    let mut custom = workload.custom_options(false);
+    let seconds = custom.remove(&LEASE_TIME_OPTION).and_then(|data| data.try_into().ok());
+    let seconds = seconds.map_or(LEASE_SECONDS, u32::from_be_bytes);
+    reply.replaced = custom.keys().copied().collect();
     if leased {
         reply.message.set_yiaddr(lease.addr());
-        reply.add(DhcpOption::AddressLeaseTime(LEASE_SECONDS));
-        reply.add(DhcpOption::Renewal(RENEW_SECONDS));
-        reply.add(DhcpOption::Rebinding(REBIND_SECONDS));
+        reply.add(DhcpOption::AddressLeaseTime(seconds));
+        reply.add(DhcpOption::Renewal(RENEW_SECONDS.min(seconds / 2)));
+        reply.add(DhcpOption::Rebinding(REBIND_SECONDS.min(seconds - seconds / 8)));
     }
     if kind != Type::Nak {
-        reply.configure(workload, dhcp, lease, server);
+        reply.configure(workload, dhcp, &custom, lease, server);
     }
     // RFC 2131 section 4.1, except that a renewal's NAK is unicast: dhcpcd then listens only at its address.
     let (to_mac, to) = match !renews && (kind == Type::Nak || request.flags().broadcast()) {
@@ -134,6 +145,15 @@ fn routes(workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) ->
         IpNet::V4(prefix) if seen.insert(prefix) => Some((prefix, via)),
         _ => None,
     }));
+    // Clients prefer classless routes to the router option, so the two must agree.
+    if let Some(routers) = workload.custom_options(false).get(&ROUTER_OPTION) {
+        routes.retain(|(prefix, _)| prefix.prefix_len() != 0);
+        routes.extend(
+            routers
+                .first_chunk::<4>()
+                .map(|router| (Ipv4Net::default(), Ipv4Addr::from(*router))),
+        );
+    }
     routes.sort_by_key(|(prefix, _)| prefix.prefix_len() != 0);
     routes
 }
@@ -142,6 +162,8 @@ struct Reply {
     message: Message,
     /// The bytes left for options within the client's maximum message size.
     room: usize,
+    /// The codes of the endpoint's own options.
+    replaced: HashSet<u16>,
 }
 
 impl Reply {
@@ -155,6 +177,7 @@ impl Reply {
         message.set_opcode(Opcode::BootReply).set_flags(request.flags());
         let mut reply = Self {
             message,
+            replaced: HashSet::new(),
             // One byte is reserved for the End option.
             room: usize::from(limit) - IP_AND_UDP - MAGIC_OFFSET - v4::MAGIC.len() - 1,
         };
@@ -169,7 +192,14 @@ impl Reply {
     }
 
     /// Adds the options, most important first.
-    fn configure(&mut self, workload: &Workload, dhcp: &Dhcp, lease: Ipv4Net, server: Ipv4Addr) {
+    fn configure(
+        &mut self,
+        workload: &Workload,
+        dhcp: &Dhcp,
+        custom: &CustomOptions<'_>,
+        lease: Ipv4Net,
+        server: Ipv4Addr,
+    ) {
         let routes = routes(workload, dhcp, lease, server);
         let default = routes
             .first()
@@ -179,26 +209,47 @@ impl Reply {
         self.add(DhcpOption::InterfaceMtu(workload.network.mtu));
         self.add(default.map(|(_, via)| DhcpOption::Router(vec![*via])));
         self.add(ipv4(&workload.resolvers()).map(DhcpOption::DomainNameServer));
+        for (code, data) in custom.iter().filter(|(_, data)| !data.is_empty()) {
+            self.insert(DhcpOption::Unknown(UnknownOption::new(
+                (*code as u8).into(),
+                data.to_vec(),
+            )));
+        }
         self.add(ipv4(&dhcp.ntp_servers).map(DhcpOption::NtpServers));
-        self.add(DhcpOption::Hostname(workload.name.to_string()));
-        if let Some(zone) = workload.network.search_domain() {
-            self.add(DhcpOption::DomainName(zone.into()));
+        self.add(
+            workload
+                .fqdn()
+                .split('.')
+                .next()
+                .map(|name| DhcpOption::Hostname(name.into())),
+        );
+        if let Some(zone) = workload.search_domain() {
+            self.add(DhcpOption::DomainName(zone.clone()));
+            // Clients prefer the search list, which would hide the endpoint's own domain name option.
             self.add(
                 Name::from_ascii(zone)
                     .ok()
+                    .filter(|_| !custom.contains_key(&DOMAIN_NAME_OPTION))
                     .map(|name| DhcpOption::DomainSearch(vec![name])),
             );
         }
-        // PXE firmware reads the header fields; other clients read the options.
-        if let Some(next) = dhcp.next_server {
+        self.add_boot_settings(workload, dhcp, custom);
+        self.add_routes(routes);
+    }
+
+    /// PXE firmware reads the header fields; other clients read the options.
+    fn add_boot_settings(&mut self, workload: &Workload, dhcp: &Dhcp, custom: &CustomOptions<'_>) {
+        let own_server = workload.port.options.dhcp.as_ref().and_then(|own| own.next_server);
+        if let Some(next) = own_server.or(dhcp.next_server) {
             self.message.set_siaddr(next);
             self.add(DhcpOption::TFTPServerName(next.to_string().into()));
         }
-        if let Some(file) = &dhcp.boot_file {
-            self.message.set_fname_str(file.as_str());
-            self.add(DhcpOption::BootfileName(file.as_str().into()));
+        let shared_file = dhcp.boot_file.as_ref().map(|file| file.as_str().as_bytes());
+        let file = custom.get(&BOOT_FILE_OPTION).copied().or(shared_file);
+        if let Some(file) = file.filter(|file| file.len() < FILE_FIELD) {
+            self.message.set_fname(file);
+            self.add(DhcpOption::BootfileName(file.into()));
         }
-        self.add_routes(routes);
     }
 
     /// As many routes as fit one option. Clients that use them ignore the router option, so the default route is among
@@ -214,13 +265,21 @@ impl Reply {
         self.add((!routes.is_empty()).then_some(DhcpOption::ClasslessStaticRoute(routes)));
     }
 
-    /// Skips an option that does not fit.
+    /// Skips an option that the endpoint replaces.
     fn add(&mut self, option: impl Into<Option<DhcpOption>>) {
         if let Some(option) = option.into()
-            && let Some(room) = option
-                .to_vec()
-                .ok()
-                .and_then(|bytes| self.room.checked_sub(bytes.len()))
+            && !self.replaced.contains(&u8::from(OptionCode::from(&option)).into())
+        {
+            self.insert(option);
+        }
+    }
+
+    /// Skips an option that does not fit.
+    fn insert(&mut self, option: DhcpOption) {
+        if let Some(room) = option
+            .to_vec()
+            .ok()
+            .and_then(|bytes| self.room.checked_sub(bytes.len()))
         {
             self.room = room;
             self.message.opts_mut().insert(option);

@@ -20,6 +20,9 @@ const CLIENT_FQDN: u16 = 39;
 const BOOT_FILE_URL: u16 = 59;
 /// The server maintains the client's DNS records (RFC 4704).
 const FQDN_FLAGS: u8 = 0x01;
+/// Leaves half of the smallest MTU for the rest of a reply.
+const CUSTOM_BYTES_MAX: usize = 640;
+const OPTION_HEADER: usize = 4;
 
 /// The reply frame.
 pub(super) fn answer(workload: &Workload, dhcp: &Dhcp, to: Envelope, message: &[u8]) -> Result<Vec<u8>, Reason> {
@@ -154,17 +157,14 @@ fn leases(workload: &Workload, dhcp: &Dhcp, requested: &DhcpOptions, renews: boo
 
 fn configuration(workload: &Workload, dhcp: &Dhcp) -> Vec<DhcpOption> {
     let untyped = |code: u16, data| DhcpOption::Unknown(UnknownOption::new(code.into(), data));
-    let fqdn = dns_name(&format!("{}.{}", workload.name, workload.network.zone));
+    let fqdn = dns_name(&workload.fqdn());
     let mut options = vec![untyped(CLIENT_FQDN, [vec![FQDN_FLAGS], fqdn].concat())];
     options.extend(
         Some(ipv6(&workload.resolvers()))
             .filter(|it| !it.is_empty())
             .map(DhcpOption::DomainNameServers),
     );
-    let search = workload
-        .network
-        .search_domain()
-        .and_then(|zone| Name::from_ascii(zone).ok());
+    let search = workload.search_domain().and_then(|zone| Name::from_ascii(zone).ok());
     options.extend(search.map(|name| DhcpOption::DomainSearchList(vec![name])));
     let sntp = octets(dhcp.ntp_servers.iter(), IpAddr::is_ipv6);
     options.extend((!sntp.is_empty()).then(|| untyped(SNTP_SERVERS, sntp)));
@@ -176,5 +176,16 @@ fn configuration(workload: &Workload, dhcp: &Dhcp) -> Vec<DhcpOption> {
         .map(|file| file.as_str())
         .find(|file| file.contains("://"));
     options.extend(url.map(|url| untyped(BOOT_FILE_URL, url.into())));
+    let mut room = CUSTOM_BYTES_MAX;
+    for (code, data) in workload.custom_options(true) {
+        options.retain(|option| u16::from(OptionCode::from(option)) != code);
+        if let Some(rest) = room
+            .checked_sub(OPTION_HEADER + data.len())
+            .filter(|_| !data.is_empty())
+        {
+            room = rest;
+            options.push(untyped(code, data.into()));
+        }
+    }
     options
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use datapath::Reason;
-use etherparse::{Ethernet2Header, NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
+use etherparse::{Ethernet2Header, LaxSlicedPacket, NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
 
 pub(super) const BROADCAST: [u8; 6] = [0xff; 6];
 const TTL: u8 = 64;
@@ -39,11 +39,7 @@ impl<'a> Request<'a> {
     pub(super) fn parse(frame: &'a [u8]) -> Result<Self, Reason> {
         let (ethernet, packet) = Ethernet2Header::from_slice(frame).map_err(|_| Reason::ServiceMalformed)?;
         let sliced = SlicedPacket::from_ip(packet).map_err(|_| Reason::ServiceMalformed)?;
-        let (client, server): (IpAddr, IpAddr) = match &sliced.net {
-            Some(NetSlice::Ipv4(ip)) => (ip.header().source().into(), ip.header().destination().into()),
-            Some(NetSlice::Ipv6(ip)) => (ip.header().source().into(), ip.header().destination().into()),
-            _ => return Err(Reason::ServiceMalformed),
-        };
+        let (client, server) = addresses(&sliced).ok_or(Reason::ServiceMalformed)?;
         let (client_port, server_port, payload) = match sliced.transport {
             Some(TransportSlice::Udp(udp)) => (udp.source_port(), udp.destination_port(), Payload::Udp(udp.payload())),
             Some(TransportSlice::Tcp(tcp)) => (
@@ -68,6 +64,27 @@ impl<'a> Request<'a> {
 }
 
 impl Envelope {
+    /// The envelope of the UDP datagram that its receiver quotes in an ICMP error.
+    pub(super) fn of_unreachable(frame: &[u8]) -> Option<Self> {
+        let (ethernet, packet) = Ethernet2Header::from_slice(frame).ok()?;
+        let sliced = SlicedPacket::from_ip(packet).ok()?;
+        let (receiver, sender) = addresses(&sliced)?;
+        let quoted = match sliced.transport? {
+            TransportSlice::Icmpv4(icmp) => icmp.payload(),
+            TransportSlice::Icmpv6(icmp) => icmp.payload(),
+            _ => return None,
+        };
+        let TransportSlice::Udp(udp) = LaxSlicedPacket::from_ip(quoted).ok()?.transport? else {
+            return None;
+        };
+        Some(Self {
+            from_mac: ethernet.destination,
+            to_mac: ethernet.source,
+            from: (sender, udp.source_port()).into(),
+            to: (receiver, udp.destination_port()).into(),
+        })
+    }
+
     /// A UDP datagram. The payload must fit an MTU.
     pub(super) fn udp(&self, payload: &[u8]) -> Vec<u8> {
         let ethernet = PacketBuilder::ethernet2(self.from_mac, self.to_mac);
@@ -85,6 +102,15 @@ impl Envelope {
     pub(super) fn ethernet(&self, packet: &[u8]) -> Vec<u8> {
         let ether_type = if self.to.is_ipv4() { [0x08, 0x00] } else { [0x86, 0xdd] };
         [&self.to_mac[..], &self.from_mac, &ether_type, packet].concat()
+    }
+}
+
+/// The source and the destination.
+fn addresses(packet: &SlicedPacket<'_>) -> Option<(IpAddr, IpAddr)> {
+    match &packet.net {
+        Some(NetSlice::Ipv4(ip)) => Some((ip.header().source().into(), ip.header().destination().into())),
+        Some(NetSlice::Ipv6(ip)) => Some((ip.header().source().into(), ip.header().destination().into())),
+        _ => None,
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod health;
 pub(crate) mod health_ports;
 mod learning;
 mod metadata;
+mod offer;
 mod queue;
 mod ra;
 mod reject;
@@ -147,9 +148,7 @@ impl Server {
                     self.sender.send(workload.id, &reply);
                 }
             }
-            KIND_HEALTH => self
-                .health
-                .deliver(&self.sender, workload.id, &Request::parse(&punted.frame)?)?,
+            KIND_HEALTH => self.health.deliver(&self.sender, workload.id, &punted.frame)?,
             KIND_REJECT => reject::answer(&self.sender, workload.id, punted),
             KIND_STANDBY => {
                 let trunk = standby::whole_trunk(&self.directory, &workload);

@@ -116,7 +116,10 @@ pub(super) fn frame(workload: &Workload, to_mac: [u8; 6]) -> Option<Vec<u8>> {
     }
     let dns = [
         (DNS_SERVERS, octets(&workload.resolvers(), IpAddr::is_ipv6)),
-        (DNS_SEARCH, network.search_domain().map(dns_name).unwrap_or_default()),
+        (
+            DNS_SEARCH,
+            workload.search_domain().as_deref().map(dns_name).unwrap_or_default(),
+        ),
     ];
     for (kind, data) in dns.iter().filter(|(_, data)| !data.is_empty()) {
         body.extend(option(*kind, &[&[0; 2], &lifetime, data]));

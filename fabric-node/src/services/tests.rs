@@ -157,3 +157,45 @@ fn a_full_queue_does_not_delay_other_endpoints() {
     assert_eq!(queue.push(2, "neighbour"), Ok(()));
     assert_eq!([queue.pop(), queue.pop()], [Some("flood"), Some("neighbour")]);
 }
+
+#[test]
+fn endpoint_settings_replace_the_networks() {
+    let mut workload = workload();
+    workload.port.options.routes = Default::default();
+    workload.port.options.hostname = "web.cloud.test".parse().ok();
+    let settings = serde_json::json!({"dnsServers": ["192.0.2.53"], "nextServer": "10.0.0.69", "options": [
+        {"code": 3, "addresses": ["10.0.0.9"]},
+        {"code": 26},
+        {"code": 51, "hex": "00000040"},
+        {"code": 67, "text": "boot.efi"},
+        {"code": 59, "ipv6": true, "text": "tftp://boot"},
+    ]});
+    workload.port.options.dhcp = serde_json::from_value(settings).unwrap();
+    let offer = dhcp(&workload, "0.0.0.0:68", &message4(&[53, 1, 1])).unwrap();
+    for (code, expected) in [
+        (3, &[10, 0, 0, 9][..]),
+        (121, &[0, 10, 0, 0, 9]),
+        (6, &[192, 0, 2, 53]),
+        (12, b"web"),
+        (15, b"cloud.test"),
+        (51, &[0, 0, 0, 64]),
+        (58, &[0, 0, 0, 32]),
+        (67, b"boot.efi"),
+    ] {
+        assert_eq!(option4(&offer, code).as_deref(), Some(expected), "option {code}");
+    }
+    assert_eq!(option4(&offer, 26), None);
+    let header = DhcpPacket::new_checked(&offer[..]).unwrap();
+    assert_eq!(header.server_ip().octets(), [10, 0, 0, 69]);
+    assert_eq!(header.get_boot_file(), Ok("boot.efi"));
+
+    let reply = dhcp(&workload, "[fe80::2]:546", &message6(11, "fd00::5")).unwrap();
+    let resolver = "fd00::1".parse::<Ipv6Addr>().unwrap().octets();
+    for expected in [
+        option(59, b"tftp://boot"),
+        option(23, &resolver),
+        option(24, b"\x05cloud\x04test\0"),
+    ] {
+        assert!(reply.windows(expected.len()).any(|bytes| bytes == expected));
+    }
+}

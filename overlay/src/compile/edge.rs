@@ -62,6 +62,14 @@ pub(super) fn add_routes(view: &View, edge: &Edge, routers: &mut BTreeMap<Router
                 routes.insert(subnet.net(), Route::Blackhole);
             }
         }
+        for route in gateway
+            .spec
+            .routes
+            .iter()
+            .filter(|route| route.prefix.net().prefix_len() != 0)
+        {
+            routes.entry(route.prefix.net()).or_insert(Route::Gateway);
+        }
         for default in [IpNet::V4(Default::default()), IpNet::V6(Default::default())] {
             if gateway.spec.supports_family(default.addr())
                 && *routes.entry(default).or_insert(Route::Gateway) != Route::Gateway
@@ -133,6 +141,10 @@ fn balancers(
     report: &mut Report,
 ) -> Balancers {
     let (mut balancers, mut taken) = (BTreeMap::new(), BTreeMap::new());
+    let by_inner: BTreeMap<_, _> = floating
+        .values()
+        .filter_map(|(_, spec)| Some(((&spec.gateway, spec.inner_address?), spec.address)))
+        .collect();
     for ((_, name), spec) in &view.edge.balancers {
         let mut frontends = Vec::new();
         for address in spec.all_addresses() {
@@ -150,6 +162,11 @@ fn balancers(
                 Err(cause) => report.add(Kind::LoadBalancer, name.as_str(), &cause),
             }
         }
+        let public = frontends.iter().filter_map(|internal| {
+            let (name, gateway) = edge.gateway_of(internal.network.as_ref()?)?;
+            Some(external_frontend(*by_inner.get(&(name, internal.address))?, gateway))
+        });
+        frontends.extend(Vec::from_iter(public));
         balancers.insert(
             name.clone(),
             Balancer {
@@ -170,13 +187,7 @@ fn frontend(
 ) -> Result<Frontend, Cause> {
     let intercepts = spec.intercept.contains(&address);
     if let Some(gateway) = edge.gateways.values().find(|it| it.spec.pool_contains(address)) {
-        return Ok(Frontend {
-            address,
-            network: None,
-            scope: gateway.networks.clone(),
-            only_host: None,
-            client_host: None,
-        });
+        return Ok(external_frontend(address, gateway));
     }
     let has_it = |network| {
         let routers = segments.router_addresses(network);
@@ -200,6 +211,16 @@ fn frontend(
         only_host: (spec.backends.same_host && !(intercepts && spec.nodes.is_some())).then_some(here),
         client_host: Some(here),
     })
+}
+
+fn external_frontend(address: IpAddr, gateway: &Gateway) -> Frontend {
+    Frontend {
+        address,
+        network: None,
+        scope: gateway.networks.clone(),
+        only_host: None,
+        client_host: None,
+    }
 }
 
 fn connected_networks(segments: &Segments, router: &RouterName) -> BTreeSet<NetworkName> {

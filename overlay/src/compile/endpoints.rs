@@ -81,6 +81,8 @@ impl CompiledEndpoint<'_> {
                 leased: self.endpoint_view.leased,
                 is_container: self.endpoint_view.spec.container.is_some(),
                 metadata: self.endpoint_view.spec.metadata.clone(),
+                hostname: self.endpoint_view.spec.hostname.clone(),
+                dhcp: self.endpoint_view.spec.dhcp.clone(),
                 ..PortOptions::default()
             },
         })

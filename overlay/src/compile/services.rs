@@ -95,13 +95,18 @@ pub(super) fn zone(
         .values()
         .filter_map(|it| it.spec.dns.as_ref())
         .filter(|dns| dns.enabled);
-    let aliased = admitted
+    let specs = admitted
         .iter()
-        .filter(|(_, it)| !it.endpoint_view.spec.aliases.is_empty());
+        .map(|(name, endpoint)| (name, &endpoint.endpoint_view.spec));
+    let named = specs.filter(|(_, spec)| spec.dns_names().next().is_some());
     Zone {
         records: resolvers.flat_map(|dns| dns.records.iter().cloned()).collect(),
-        aliases: aliased
-            .map(|(name, it)| (name.clone(), it.endpoint_view.spec.aliases.to_vec()))
+        aliases: named
+            .clone()
+            .map(|(name, spec)| (name.clone(), spec.dns_names().cloned().collect()))
+            .collect(),
+        hostnames: named
+            .filter_map(|(name, spec)| Some((name.clone(), spec.hostname.clone()?)))
             .collect(),
     }
 }

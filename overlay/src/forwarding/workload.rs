@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::chain::PortChains;
 use super::host_service::{HostService, Listener};
 use super::{FdbEntry, Forwarding};
+use crate::object::kinds::dhcp_options::EndpointDhcp;
 use crate::object::kinds::load_balancer::ServiceProtocol;
 use crate::object::kinds::metadata::{InstanceMetadata, MetadataService};
 use crate::object::kinds::network::PacketRate;
@@ -75,8 +76,10 @@ impl Services {
 pub struct Zone {
     /// The static records of all networks.
     pub records: Vec<Record>,
-    /// The endpoints that have aliases.
+    /// The endpoints that have aliases, including their `hostname`.
     pub aliases: BTreeMap<EndpointName, Vec<DnsName>>,
+    /// The endpoints that have a `hostname`.
+    pub hostnames: BTreeMap<EndpointName, DnsName>,
 }
 
 /// A port's routes, migration state, MAC permissions, chains and metadata.
@@ -100,6 +103,8 @@ pub struct PortOptions {
     pub is_container: bool,
     pub chains: PortChains,
     pub metadata: Option<Box<InstanceMetadata>>,
+    pub hostname: Option<DnsName>,
+    pub dhcp: Option<Box<EndpointDhcp>>,
     /// Set on the host port.
     pub host: Option<Arc<HostOptions>>,
 }

@@ -24,6 +24,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 pub use self::kinds::chain::{self, ChainSpec};
+pub use self::kinds::dhcp_options;
 pub use self::kinds::domain::DomainSpec;
 pub use self::kinds::endpoint::EndpointSpec;
 pub use self::kinds::evpn;

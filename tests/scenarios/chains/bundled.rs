@@ -40,6 +40,14 @@ fn rate_limit(lab: &Lab) -> Result<()> {
             ensure!((8..30).contains(&passed), "{}: {passed} of 60 passed", end.1);
         }
     }
+    site.egress("{function: builtin/rate-limit, config: {bitsPerSecond: 8000, burstBytes: 10000, sent: false}}")?;
+    for flow in site.udp()?.into_iter().take(1) {
+        (0..40).try_for_each(|_| flow.client.send(&".".repeat(950)))?;
+        site.drops("function", || {
+            (0..40).try_for_each(|_| flow.server.send(&".".repeat(950)))
+        })?;
+        ensure!(from_fn(|| flow.server.poll().ok()?).count() == 40);
+    }
     site.egress("{function: builtin/rate-limit, config: {bitsPerSecond: 10000000000}}")?;
     site.check_connectivity()
 }

@@ -80,8 +80,8 @@ pub fn kind(walk: &Walk, port: &Port, segment: &Segment) -> Result<Option<u32>, 
     {
         KIND_DHCP
     } else if segment.flags & SEGMENT_NAT != 0
-        && walk.key.protocol == protocol::TCP.into()
-        && to >= HEALTH_FIRST_PORT.into()
+        && ((udp || walk.key.protocol == protocol::TCP.into()) && to >= HEALTH_FIRST_PORT.into()
+            || icmp::kind(&walk.ip) == icmp::Kind::Error)
         && is_service(walk)
     {
         KIND_HEALTH

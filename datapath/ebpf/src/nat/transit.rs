@@ -2,8 +2,8 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use datapath_common::gateway::{
-    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, GATEWAY_BGP, Gateway, HOST_ROUTE_NODE, HOST_ROUTE_ON_LINK,
-    HostRoute, NODES_MAX, RULE_TABLES, Uplink, traffic_key,
+    EXIT_HAIRPIN, EXIT_LINK, EXIT_ROUTE, External, GATEWAY_BGP, GATEWAY_ROUTES, Gateway, HOST_ROUTE_NODE,
+    HOST_ROUTE_ON_LINK, HostRoute, NODES_MAX, RULE_TABLES, Uplink, traffic_key,
 };
 use datapath_common::{Address, FLOW_ENCAPSULATE, Reason, RouteKey, Segment, slot};
 
@@ -13,6 +13,7 @@ use crate::base::entry;
 use crate::base::maps::{EXTERNALS, HOST_ROUTES};
 use crate::base::owner::{family, mac_bytes, mac_words, same};
 use crate::base::walk::{On, Walk};
+use crate::base::words::copy;
 use crate::output::encap::{self, Tunnel};
 use crate::stage::route::WHOLE;
 use crate::stage::switch::segment_of;
@@ -128,13 +129,17 @@ pub fn fit_tunnel(walk: &mut Walk) -> Result<(), Reason> {
 #[inline(always)]
 pub fn exit(walk: &mut Walk, gateway: &Gateway) -> Result<(), Reason> {
     match gateway.flags & GATEWAY_BGP {
-        0 => exit_to_segment(walk, entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?),
+        0 => exit_to_segment(
+            walk,
+            entry::uplink(gateway.uplink).ok_or(Reason::NoGateway)?,
+            gateway.flags,
+        ),
         _ => bgp::exit(walk),
     }
 }
 
 #[inline(never)]
-fn exit_to_segment(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
+fn exit_to_segment(walk: &mut Walk, uplink: &Uplink, gateway_flags: u32) -> Result<(), Reason> {
     let (v4, ifindex) = (walk.ip.v4(), uplink.ifindex);
     let next_hop = if v4 { uplink.next_hops[1] } else { uplink.next_hops[0] };
     if ifindex == 0 || same(mac_words(&next_hop), [0; 3]) {
@@ -161,6 +166,22 @@ fn exit_to_segment(walk: &mut Walk, uplink: &Uplink) -> Result<(), Reason> {
         && let Some(neighbour) = on_link::resolve(walk, ifindex)
     {
         set_destination(walk, neighbour.mac);
+    } else if walk.flow.actions.exit == EXIT_LINK && gateway_flags & GATEWAY_ROUTES != 0 {
+        return follow_static_route(walk, ifindex);
+    }
+    Ok(())
+}
+
+/// Replaces the default next hop if the gateway has a route to the destination.
+#[inline(never)]
+fn follow_static_route(walk: &mut Walk, ifindex: u32) -> Result<(), Reason> {
+    let mut key = trie_key(&walk.key.destination, walk.ip.v4());
+    key.data.router = walk.source_vni.to_be_bytes();
+    if let Some(route) = EXTERNALS.get(&key) {
+        walk.nat.neighbour.vni = ifindex;
+        copy(&mut walk.nat.neighbour.address, &route.inner);
+        let hop = entry::on_link(&walk.nat.neighbour).filter(|hop| !same(mac_words(&hop.mac), [0; 3]));
+        set_destination(walk, hop.ok_or(Reason::NoGateway)?.mac);
     }
     Ok(())
 }

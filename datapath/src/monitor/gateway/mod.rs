@@ -54,6 +54,8 @@ pub struct WantedUplink {
     pub interface: String,
     /// The upstream routers.
     pub next_hops: Vec<IpAddr>,
+    /// The next hops of static routes, which do not affect a node's readiness.
+    pub route_hops: BTreeSet<IpAddr>,
     /// The addresses to announce.
     pub addresses: BTreeSet<IpAddr>,
     /// The strictest setting of the gateways' domains. Probes take the same tunnels as that domain's packets.

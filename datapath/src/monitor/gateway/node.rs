@@ -55,6 +55,7 @@ impl GatewayNode {
         let mut families = BTreeSet::new();
         self.learned = segment.requesters();
         self.learned.extend(&replies);
+        self.neighbours.permanent.clone_from(&wanted.route_hops);
         for address in &wanted.next_hops {
             let hop = self.hops.entry(*address).or_default();
             hop.update(replies.get(address).copied());
@@ -91,10 +92,15 @@ impl GatewayNode {
         }
     }
 
-    pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
+    /// Only the active node may send from the external addresses.
+    pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap, is_active: bool) -> Result<(), Error> {
         let Some(segment) = &self.segment else { return Ok(()) };
-        for Probe { address, mac } in self.neighbours.round(map, segment.ifindex, &self.learned)? {
-            segment.probe(address, mac, self.ipv4.or_else(|| self.nearest(address)));
+        for Probe { address, mac } in self.neighbours.round(map, segment.ifindex, &self.learned, is_active)? {
+            segment.probe(
+                address,
+                mac,
+                self.ipv4.or_else(|| self.nearest(address).filter(|_| is_active)),
+            );
         }
         Ok(())
     }

@@ -111,12 +111,8 @@ impl UplinkMonitor {
         status
     }
 
-    /// Resolves the neighbours on the external segment, if this node announces the addresses.
     pub(super) fn resolve_neighbours(&mut self, map: &OnLinkMap) -> Result<(), Error> {
-        match self.status.uplink.announces {
-            0 => Ok(()),
-            _ => self.node.resolve_neighbours(map),
-        }
+        self.node.resolve_neighbours(map, self.status.uplink.announces != 0)
     }
 
     /// Computes the `Uplink` fields that only a gateway node has. Also sends a heartbeat if another node missed a

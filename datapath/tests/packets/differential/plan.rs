@@ -268,6 +268,8 @@ impl Endpoint {
             leased: None,
             spec: EndpointSpec {
                 trunk: None,
+                hostname: None,
+                dhcp: None,
                 description: Default::default(),
                 network: name(self.network),
                 mac: Some(self.mac()),

@@ -49,6 +49,12 @@ pub struct ObjectStatus {
     /// Where an endpoint is attached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
+    /// When that host attached it (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached_at: Option<String>,
+    /// The live nodes that have a standby port ready for an endpoint's migration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standby: Vec<String>,
     /// A network's effective VNI. If it has none, a condition gives the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vni: Option<u32>,

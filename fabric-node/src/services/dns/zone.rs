@@ -148,7 +148,7 @@ impl Answer {
                 self.remaining = Some((query, dns.forwarders.to_vec()));
                 ResponseCode::ServFail
             }
-            _ if !zone.domain.edge.gateways.is_empty() => {
+            _ if !zone.domain.edge.gateways.is_empty() || zone.network.services.provider.is_some() => {
                 self.remaining = Some((query, Vec::new()));
                 ResponseCode::ServFail
             }
@@ -232,8 +232,10 @@ impl Zone<'_> {
         match self
             .domain
             .name(address, self.network.conntrack_zone)
-            .and_then(|endpoint| name(&format!("{endpoint}.{}", self.network.zone)))
-        {
+            .and_then(|endpoint| match self.domain.hostnames.get(endpoint) {
+                Some(hostname) => name(hostname),
+                None => name(&format!("{endpoint}.{}", self.network.zone)),
+            }) {
             Some(name) => Lookup::Found(vec![(TTL, RData::PTR(PTR(name)))]),
             None if self
                 .domain

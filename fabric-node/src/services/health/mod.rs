@@ -121,6 +121,10 @@ fn targets(content: &Content) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
                     envelope,
                     path,
                     interval: check.period(),
+                    is_udp: check.kind == HealthCheckType::Udp,
+                    timeout: check.time_limit(),
+                    rise: check.rise.map_or(1, |count| count.get()),
+                    fall: check.fall.map_or(2, |count| count.get()),
                 },
             ))
         });

@@ -1,4 +1,4 @@
-//! TCP and HTTP checks through the punt channel. The host's stack never connects to a tenant's address.
+//! TCP, UDP and HTTP checks through the punt channel. The host's stack never connects to a tenant's address.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,9 +12,6 @@ use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 use crate::services::frame::{Envelope, Payload, Request};
 use crate::services::tcp::Connection;
 
-/// Failures in a row that make a backend unhealthy.
-const FAILURES: u8 = 2;
-const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const BACKLOG: usize = 16;
 /// The length of `HTTP/1.1 200`.
 const STATUS: usize = 12;
@@ -26,10 +23,20 @@ pub(super) struct Target {
     pub(super) envelope: Envelope,
     /// The path of an HTTP check.
     pub(super) path: Option<String>,
+    pub(super) is_udp: bool,
     pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+    /// The results in a row that make a backend healthy, and unhealthy.
+    pub(super) rise: u16,
+    pub(super) fall: u16,
 }
 
-type Open = HashMap<(PortId, Envelope), mpsc::Sender<Vec<u8>>>;
+enum Answer {
+    Segment(Vec<u8>),
+    Udp { is_open: bool },
+}
+
+type Open = HashMap<(PortId, Envelope), mpsc::Sender<Answer>>;
 
 /// Passes punted packets to the checks in progress.
 #[derive(Debug, Clone, Default)]
@@ -44,17 +51,28 @@ impl Replies {
         &self,
         sender: &Arc<ServiceSender>,
         port: PortId,
-        request: &Request<'_>,
+        frame: &[u8],
     ) -> Result<(), Reason> {
+        if let Some(probe) = Envelope::of_unreachable(frame) {
+            return self.answer_udp(port, probe, false);
+        }
+        let request = Request::parse(frame).map_err(|_| Reason::RouterPort)?;
         let Payload::Tcp { packet, syn } = request.payload else {
-            return Err(Reason::ServiceMalformed);
+            return self.answer_udp(port, request.reply, true);
         };
         let Some(check) = self.lock().get(&(port, request.reply)).cloned() else {
             Connection::refuse(sender.clone(), port, request.reply, packet);
             // A late reply to a check is not the workload's fault, so it is not counted as a drop.
             return if syn { Err(Reason::RouterPort) } else { Ok(()) };
         };
-        check.try_send(packet.to_vec()).map_err(|_| Reason::ServiceBusy)
+        check
+            .try_send(Answer::Segment(packet.to_vec()))
+            .map_err(|_| Reason::ServiceBusy)
+    }
+
+    fn answer_udp(&self, port: PortId, probe: Envelope, is_open: bool) -> Result<(), Reason> {
+        let check = self.lock().get(&(port, probe)).cloned().ok_or(Reason::RouterPort)?;
+        check.try_send(Answer::Udp { is_open }).map_err(|_| Reason::ServiceBusy)
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
@@ -78,7 +96,7 @@ impl Target {
     ) {
         let mut ticks = tokio::time::interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut envelope, mut failures, mut reported) = (self.envelope, 0, None);
+        let (mut envelope, mut contrary, mut reported) = (self.envelope, 0, None);
         envelope.from.set_port(rand::random());
         loop {
             ticks.tick().await;
@@ -87,8 +105,14 @@ impl Target {
                 .from
                 .set_port(envelope.from.port().wrapping_add(1) | HEALTH_FIRST_PORT);
             let passed = self.check(sender.clone(), &replies, envelope).await == Some(true);
-            failures = if passed { 0 } else { FAILURES.min(failures + 1) };
-            if (passed || failures == FAILURES) && reported.replace(passed) != Some(passed) {
+            contrary = if reported == Some(passed) { 0 } else { contrary + 1 };
+            let needed = match (passed, reported) {
+                (true, None) => 1,
+                (true, Some(_)) => self.rise,
+                (false, _) => self.fall,
+            };
+            if contrary >= needed {
+                (contrary, reported) = (0, Some(passed));
                 let _ = report.send((self.clone(), passed));
             }
         }
@@ -97,8 +121,13 @@ impl Target {
     async fn check(&self, sender: Arc<ServiceSender>, replies: &Replies, envelope: Envelope) -> Option<bool> {
         let ((deliver, mut packets), registered) = (mpsc::channel(BACKLOG), Registered(replies, (self.port, envelope)));
         replies.lock().insert(registered.1, deliver);
+        let deadline = Instant::now() + self.timeout;
+        if self.is_udp {
+            sender.send(self.port, &envelope.udp(&[]));
+            let answer = timeout_at(deadline, packets.recv()).await;
+            return Some(!matches!(answer, Ok(Some(Answer::Udp { is_open: false }))));
+        }
         let mut connection = Connection::connect(sender, self.port, envelope)?;
-        let deadline = Instant::now() + TIMEOUT_MAX.min(self.interval * 4 / 5);
         let request = |path| {
             format!(
                 "GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: fabric-health\r\nConnection: close\r\n\r\n",
@@ -120,8 +149,9 @@ impl Target {
             }
             let wake = delay.map_or(deadline, |it| deadline.min(Instant::now() + it));
             packet = match timeout_at(wake, packets.recv()).await {
-                Ok(packet) => Some(packet?),
-                Err(_) => None,
+                Ok(Some(Answer::Segment(packet))) => Some(packet),
+                Ok(None) => return None,
+                Ok(Some(Answer::Udp { .. })) | Err(_) => None,
             };
         }
         verdict

@@ -21,6 +21,7 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
     );
     let (mut endpoints, mut domain, mut warnings) = (BTreeMap::new(), None, Vec::new());
     let (mut changes_chain, mut inner_addresses) = (false, Vec::new());
+    let mut balancers = Vec::new();
     let known_ports = before.chains.values().flat_map(ports).collect();
     for Change { object, .. } in changes.iter().filter(|it| it.outcome != Outcome::Unchanged) {
         match &object.spec {
@@ -32,6 +33,7 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
                 chains.insert(&object.name, spec);
                 warnings.extend(taken_ports(before, &known_ports, spec));
             }
+            Spec::LoadBalancer(spec) => balancers.push(spec),
             Spec::FloatingIP(spec) => inner_addresses.extend(spec.inner_address.map(|it| (&object.name, it))),
             _ => {}
         }
@@ -43,7 +45,8 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
     });
     let usable = PrefixIndex::from_iter(usable.map(|prefix| (prefix, ())));
     for (name, address) in inner_addresses {
-        if usable.overlapping(address).next().is_none() {
+        let mut balancers = balancers.iter().copied().chain(before.balancers.values());
+        if usable.overlapping(address).next().is_none() && !balancers.any(|spec| spec.addresses.contains(&address)) {
             warnings.push(format!(
                 "no endpoint lists {address}, the innerAddress of FloatingIP {name}"
             ));

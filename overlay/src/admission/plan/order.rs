@@ -130,6 +130,8 @@ fn is_cosmetic(old: EndpointSpec, new: &EndpointSpec) -> bool {
         description: new.description.clone(),
         binding: new.binding.clone(),
         metadata: new.metadata.clone(),
+        hostname: new.hostname.clone(),
+        dhcp: new.dhcp.clone(),
         ..old
     }
 }

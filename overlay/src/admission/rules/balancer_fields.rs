@@ -49,7 +49,7 @@ pub(super) fn check(spec: &LoadBalancerSpec) -> Checked {
     require(
         spec.health_port().is_some(),
         "spec.healthCheck.port",
-        Fault::Field("checks use TCP, so it is required if all ports are UDP"),
+        Fault::Field("it is required if no port has the check's protocol"),
     )?;
     let Some(path) = &check.path else { return Ok(()) };
     require(

@@ -9,19 +9,17 @@ use membership::id::Label;
 use super::REFUSALS_MAX;
 use super::edge_fault::EdgeFault as Fault;
 use super::refusal::{Refusal, Rule};
-use super::{affected, balancer_fields};
+use super::{affected, balancer_fields, gateway_fields};
 use crate::admission::state::contents::Contents;
 use crate::admission::state::externals::Externals;
 use crate::admission::state::holders::AssignedAddress;
 use crate::admission::state::lookup::Lookup;
-use crate::object::gateway::GatewayMode;
 use crate::object::load_balancer::{PortNumber, ServiceProtocol};
 use crate::object::{EndpointSpec, FloatingIPSpec, GatewaySpec, Kind, LoadBalancerSpec, Object};
 use crate::types::name::DomainName;
 use crate::types::prefix::overlap;
 use crate::types::prefix_index::PrefixIndex;
 use crate::types::subnet::{Subnet, unusable_address};
-use crate::view::fact::Binding;
 
 /// The node addresses and gateways of the whole cluster, which external addresses must not overlap.
 pub(crate) struct Outside<'a> {
@@ -78,8 +76,6 @@ struct Rules<'a> {
     pools: PrefixIndex<()>,
     /// The first gateway of each router.
     gateway_of: BTreeMap<&'a Label, &'a Label>,
-    /// The addresses of load balancers, each with its `network`.
-    frontends: BTreeSet<(IpAddr, Option<&'a Label>)>,
     /// The objects that have taken an external address.
     owners: BTreeMap<IpAddr, (Kind, &'a Label)>,
     ports: BTreeMap<(IpAddr, ServiceProtocol, PortNumber), &'a Label>,
@@ -119,10 +115,6 @@ impl<'a> Rules<'a> {
             externals,
             pools: pools.map(|it| (it, ())).collect(),
             gateway_of: gateways.rev().map(|(name, it)| (&it.router, name)).collect(),
-            frontends: balancers
-                .iter()
-                .flat_map(|(_, it)| it.addresses.iter().map(|address| (*address, it.network.as_ref())))
-                .collect(),
             owners: BTreeMap::new(),
             ports: BTreeMap::new(),
             node_ports: BTreeMap::new(),
@@ -176,7 +168,7 @@ impl<'a> Rules<'a> {
     }
 
     fn gateway(&mut self, name: &'a Label, spec: &GatewaySpec) -> Checked {
-        gateway_fields(spec)?;
+        gateway_fields::check(spec)?;
         let router = self
             .contents
             .routers
@@ -295,11 +287,6 @@ impl<'a> Rules<'a> {
             .find(|(network, _)| self.is_behind(gateway, network))
             .filter(|_| inner.is_ipv4() == spec.address.is_ipv4())
             .ok_or(Fault::InnerUnreachable(inner))?;
-        if self.frontends.contains(&(inner, None)) || self.frontends.contains(&(inner, Some(network))) {
-            return Err(Fault::Field(
-                "it belongs to a load balancer; add an address of the pool to that instead",
-            ));
-        }
         self.assignable(network, subnet, inner)?;
         self.take_inner((&spec.gateway, inner), name)
     }
@@ -430,83 +417,6 @@ impl<'a> Rules<'a> {
         self.owners.insert(address, (kind, name));
         Ok(())
     }
-}
-
-fn gateway_fields(spec: &GatewaySpec) -> Checked {
-    let (through_nodes, routed) = (spec.mode != GatewayMode::Host, spec.mode == GatewayMode::Routed);
-    let on_segment = through_nodes && spec.bgp.is_none();
-    for (path, set) in [
-        ("spec.interface", spec.interface.is_some()),
-        ("spec.vlan", spec.vlan.is_some()),
-        ("spec.nextHops", !spec.next_hops.is_empty()),
-        ("spec.virtualAddresses", !spec.virtual_addresses.is_empty()),
-    ] {
-        let is_replaced = through_nodes && !on_segment;
-        require(!(set && is_replaced), path, Fault::Field("`bgp` replaces it"))?;
-    }
-    // Each field with whether it is set, allowed and required.
-    for (path, set, allowed, required) in [
-        ("spec.bgp", spec.bgp.is_some(), through_nodes, false),
-        ("spec.nodes", !spec.nodes.is_empty(), through_nodes, through_nodes),
-        ("spec.interface", spec.interface.is_some(), true, on_segment),
-        ("spec.vlan", spec.vlan.is_some(), through_nodes, false),
-        ("spec.nextHops", !spec.next_hops.is_empty(), through_nodes, on_segment),
-        (
-            "spec.snatAddresses",
-            !spec.snat_addresses.is_empty(),
-            through_nodes,
-            spec.mode == GatewayMode::Nat && spec.pool().next().is_none(),
-        ),
-        ("spec.addressPool", !spec.address_pool.is_empty(), through_nodes, false),
-        (
-            "spec.poolAddresses",
-            !spec.pool_addresses.is_empty(),
-            through_nodes,
-            false,
-        ),
-        ("spec.routedPrefixes", !spec.routed_prefixes.is_empty(), routed, routed),
-        (
-            "spec.virtualAddresses",
-            !spec.virtual_addresses.is_empty(),
-            routed,
-            false,
-        ),
-        (
-            "spec.portBlockSize",
-            spec.port_block_size.is_some(),
-            through_nodes,
-            false,
-        ),
-        (
-            "spec.maxPortBlocks",
-            spec.max_port_blocks.is_some(),
-            through_nodes,
-            false,
-        ),
-    ] {
-        require(allowed || !set, path, Fault::Field("this mode does not use it"))?;
-        require(set || !required, path, Fault::Field("this mode requires it"))?;
-    }
-    require(
-        BTreeSet::from_iter(spec.nodes.iter()).len() == spec.nodes.len(),
-        "spec.nodes",
-        Fault::Field("a node is listed twice"),
-    )?;
-    let is_name = spec
-        .interface
-        .clone()
-        .is_none_or(|name| Binding::Interface { name }.check().is_ok());
-    require(
-        is_name,
-        "spec.interface",
-        Fault::Field("an interface name has 1 to 15 bytes, without '/', ':' and spaces"),
-    )?;
-    let is_unicast = |hop: &IpAddr| !hop.is_unspecified() && !hop.is_loopback() && !hop.is_multicast();
-    require(
-        spec.next_hops.iter().all(is_unicast),
-        "spec.nextHops",
-        Fault::Field("a next hop must be a router's unicast address"),
-    )
 }
 
 pub(super) fn require(holds: bool, path: &'static str, fault: Fault) -> Checked {

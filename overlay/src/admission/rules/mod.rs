@@ -8,6 +8,7 @@ pub(super) mod chains;
 pub(super) mod edge;
 pub(super) mod edge_fault;
 mod evpn;
+mod gateway_fields;
 pub mod privilege;
 pub mod quota;
 pub mod refusal;

@@ -17,7 +17,13 @@ impl Check<'_> {
             .iter()
             .map(|forwarder| forwarder.address().ip().to_canonical())
         {
-            if self.lookup.subnets(address).next().is_some() {
+            let is_tunnelled = |network| {
+                self.after
+                    .networks
+                    .get(network)
+                    .is_some_and(|(spec, _)| spec.provider.is_none())
+            };
+            if self.lookup.subnets(address).any(|(network, _)| is_tunnelled(network)) {
                 self.refuse(index, "spec.dns.forwarders", Rule::ForwarderInside(address));
             }
         }

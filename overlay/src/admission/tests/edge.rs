@@ -43,6 +43,8 @@ Gateway blue out NAT, snatAddresses: [203.0.113.1] | the next hop
 Gateway blue out NAT, snatAddresses: [10.0.0.9] | of Network lan
 Gateway blue out NAT, snatAddresses: [224.0.0.9] | multicast
 Gateway blue out NAT, snatAddresses: ['2001:db8::1'] | needs a next hop
+Gateway blue out NAT, snatAddresses: [203.0.113.9], routes: [{prefix: 'fd07::/64', via: 203.0.113.2}] | prefix's family
+Gateway blue out router: core, mode: host, routes: [{prefix: 10.7.0.0/16, via: 203.0.113.2}] | spec.routes: this mode
 Gateway blue out NAT | spec.snatAddresses: this mode requires it
 Gateway blue out router: core, mode: host, nodes: [a] | spec.nodes: this mode does not use it
 Gateway blue out NAT, bgp: {}, snatAddresses: [203.0.113.9] | spec.interface: `bgp` replaces it
@@ -62,7 +64,6 @@ FloatingIP red x gateway: out, address: 203.0.113.19, endpoint: web | one per ad
 FloatingIP red x gateway: out, endpoint: web | one per address family
 FloatingIP red x gateway: out, innerAddress: 10.0.0.5 | 10.0.0.5 also has FloatingIP ip
 FloatingIP red x gateway: out, innerAddress: 10.0.0.1 | router address
-FloatingIP red x gateway: out, innerAddress: 10.0.0.100 | it belongs to a load balancer
 FloatingIP red x gateway: out, innerAddress: 10.9.0.1 | must be in a network of the gateway's router
 FloatingIP red x gateway: out, innerAddress: 'fd00::9' | of the same family
 FloatingIP red x gateway: out, innerAddress: 10.0.0.9, endpoint: web | either

@@ -28,7 +28,8 @@ impl IncrementalState {
         };
         // An edit can change which of two clashing load balancers is the older.
         let may_clash = |it: &Balancer| {
-            it.frontends.len() < it.spec.all_addresses().count()
+            let is_served = |address| it.frontends.iter().any(|frontend| frontend.address == address);
+            !it.spec.all_addresses().all(is_served)
                 && it
                     .spec
                     .all_addresses()

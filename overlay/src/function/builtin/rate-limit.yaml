@@ -15,3 +15,5 @@ config:
     max: 1000000000
     default: 0
     description: The bucket size. 0 means 250 ms of traffic; with less, TCP may not reach the rate.
+  - {name: sent, type: boolean, default: true, description: Whether it applies to the packets that the endpoint sends.}
+  - {name: received, type: boolean, default: true, description: Whether it applies to the packets that the endpoint receives.}

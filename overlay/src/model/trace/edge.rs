@@ -136,7 +136,14 @@ impl Tracer {
     fn exit(&self, path: &Path, gateway: &Gateway) -> Option<String> {
         if gateway.spec.bgp.is_none() {
             let interface = gateway.spec.interface.as_deref();
-            return Some(format!("out of {}", interface.unwrap_or("the host's uplink")));
+            let routes = gateway
+                .spec
+                .routes
+                .iter()
+                .filter(|route| route.prefix.contains(path.tuple.destination.ip()));
+            let route = routes.max_by_key(|route| route.prefix.net().prefix_len());
+            let via = route.map(|route| format!(" via {}", route.via)).unwrap_or_default();
+            return Some(format!("out of {}{via}", interface.unwrap_or("the host's uplink")));
         }
         let Some(routes) = path.hosts.last().and_then(|it| self.learned.get(it)) else {
             return Some("out by a learned route".into());

@@ -343,6 +343,8 @@ impl TryFrom<EndpointV1> for EndpointSpec {
     fn try_from(wire: EndpointV1) -> Result<Self, BodyError> {
         Ok(Self {
             trunk: None,
+            hostname: None,
+            dhcp: None,
             network: wire.network,
             mac: wire.mac.map(Mac::try_from).transpose()?,
             addresses: wire.addresses.try_into()?,

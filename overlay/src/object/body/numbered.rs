@@ -40,6 +40,8 @@ impl Spec {
             Self::LoadBalancer(spec) if !spec.backends.external.is_empty() => Some("backends.external"),
             Self::LoadBalancer(spec) if spec.backends.weight.is_some() => Some("backends.weight"),
             Self::LoadBalancer(spec) if !spec.backends.topology_keys.is_empty() => Some("backends.topologyKeys"),
+            Self::LoadBalancer(spec) => spec.health_check.as_ref()?.version_8_key(),
+            Self::Chain(spec) if spec.steps.iter().any(|step| step.is_one_way()) => Some("config.sent or received"),
             _ => None,
         }
     }

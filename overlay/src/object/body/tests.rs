@@ -4,6 +4,8 @@ use bytes::Bytes;
 fn endpoint() -> Spec {
     Spec::Endpoint(EndpointSpec {
         trunk: None,
+        hostname: None,
+        dhcp: None,
         description: Default::default(),
         network: "lan".parse().unwrap(),
         mac: Some("02:00:00:00:00:01".parse().unwrap()),
@@ -178,6 +180,8 @@ fn the_largest_objects_fit_into_a_record() {
     let allowed: Vec<Source> = (0..64).map(|n| format!("fd00:{n:x}::/64").parse().unwrap()).collect();
     let endpoint = EndpointSpec {
         trunk: None,
+        hostname: None,
+        dhcp: None,
         description: Default::default(),
         network: label(0).parse().unwrap(),
         mac: Some("02:00:00:00:00:01".parse().unwrap()),

@@ -193,6 +193,12 @@ impl ChainStep {
             .map_or_else(|| "appliance".into(), ToString::to_string)
     }
 
+    /// Whether it restricts a bundled function to one packet direction.
+    pub(crate) fn is_one_way(&self) -> bool {
+        matches!(self.function, Some(FunctionName::Builtin(_)))
+            && ["sent", "received"].iter().any(|key| self.config.contains_key(*key))
+    }
+
     pub(crate) fn appliance_ports(&self) -> impl Iterator<Item = &Label> {
         self.appliance
             .iter()

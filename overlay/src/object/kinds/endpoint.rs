@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use super::allowed_addresses::{AllowedAddresses, Source};
+use super::dhcp_options::EndpointDhcp;
 use super::domain::Description;
 pub use super::labels::{LabelKey, LabelValue, Labels};
 use super::metadata::InstanceMetadata;
@@ -67,6 +68,13 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub aliases: Bounded<DnsName, 32>,
+    /// The name that DHCP offers and reverse lookups return, in place of the endpoint's. It also resolves like an alias.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub hostname: Option<DnsName>,
+    /// What the network's DHCP server tells only this endpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dhcp: Option<Box<EndpointDhcp>>,
     /// Where the endpoint is attached, whenever that interface exists. Only an admin may change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Box<NodeBinding>>,
@@ -152,6 +160,11 @@ pub struct Container {
 }
 
 impl EndpointSpec {
+    /// Its `hostname` and `aliases`.
+    pub fn dns_names(&self) -> impl Iterator<Item = &DnsName> {
+        self.hostname.iter().chain(self.aliases.iter())
+    }
+
     /// Whether the endpoint may use MAC addresses besides its own.
     #[must_use]
     pub fn has_extra_macs(&self) -> bool {
@@ -181,6 +194,8 @@ impl Definition for EndpointSpec {
         Field::new(13, "owner").since(7),
         Field::new(14, "metadata").since(7),
         Field::new(15, "trunk").since(8),
+        Field::new(16, "hostname").since(8),
+        Field::new(17, "dhcp").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("NETWORK", Cell::Spec("network")),

@@ -31,7 +31,7 @@ pub struct FloatingIPSpec {
     #[schema(value_type = Option<String>)]
     pub endpoint: Option<Label>,
     /// In place of `endpoint`: an address in the domain, such as a virtual one that endpoints share. The floating IP
-    /// follows the endpoint that holds it.
+    /// follows the endpoint that holds it, or leads to the load balancers that have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub inner_address: Option<IpAddr>,

@@ -39,6 +39,10 @@ pub struct GatewaySpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub next_hops: Bounded<IpAddr, 8>,
+    /// Destinations that lie behind other routers on the external segment.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<ExternalRoute>)]
+    pub routes: Bounded<ExternalRoute, 64>,
     /// Makes all nodes active. They announce the external addresses, and learn their next hops, through the host's
     /// routing daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,6 +86,18 @@ pub struct GatewaySpec {
     pub owner: Option<Label>,
 }
 
+/// A static route on a gateway's external segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalRoute {
+    /// The destination.
+    #[schema(value_type = String)]
+    pub prefix: Prefix,
+    /// The next hop.
+    #[schema(value_type = String)]
+    pub via: IpAddr,
+}
+
 /// It has no settings: peers and policies are in the routing daemon's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -117,6 +133,7 @@ impl Definition for GatewaySpec {
         Field::new(14, "poolAddresses").since(7),
         Field::new(15, "bgp").since(7),
         Field::new(16, "vlan").since(8),
+        Field::new(17, "routes").since(8),
     ];
 
     const COLUMNS: &[Column] = &[

@@ -148,7 +148,7 @@ pub struct HealthCheck {
     /// The protocol.
     #[serde(rename = "type")]
     pub kind: HealthCheckType,
-    /// The port to check; the first TCP target port if unset.
+    /// The port to check; the first target port of the check's protocol if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u16>)]
     pub port: Option<PortNumber>,
@@ -159,6 +159,18 @@ pub struct HealthCheck {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub interval: Option<Interval>,
+    /// How long to wait for an answer, up to the interval. If unset, it is 80 % of the interval, and at most 5s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub timeout: Option<Interval>,
+    /// The successes in a row that make an unhealthy backend healthy; 1 if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub rise: Option<Ranged<1, 100>>,
+    /// The failures in a row that make a backend unhealthy; 2 if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u16>)]
+    pub fall: Option<Ranged<1, 100>>,
 }
 
 /// A protocol that can be balanced, with its IP protocol number.
@@ -192,6 +204,8 @@ pub enum HealthCheckType {
     Tcp,
     /// The backend answers a GET with a status from 200 to 399.
     Http,
+    /// The backend does not answer a datagram with an ICMP error.
+    Udp,
 }
 
 /// The time between health checks.
@@ -272,10 +286,14 @@ impl LoadBalancerSpec {
     /// The port that health checks connect to.
     #[must_use]
     pub fn health_port(&self) -> Option<u16> {
+        let protocol = match self.health_check.as_ref()?.kind {
+            HealthCheckType::Tcp | HealthCheckType::Http => ServiceProtocol::Tcp,
+            HealthCheckType::Udp => ServiceProtocol::Udp,
+        };
         let first = || {
             self.ports
                 .iter()
-                .find(|it| it.protocol == ServiceProtocol::Tcp)
+                .find(|port| port.protocol == protocol)
                 .map(ServicePort::target)
         };
         self.health_check.as_ref()?.port.map(Ranged::get).or_else(first)
@@ -295,6 +313,24 @@ impl HealthCheck {
     #[must_use]
     pub fn period(&self) -> Duration {
         self.interval.map_or(Duration::from_secs(1), |it| it.0)
+    }
+
+    /// How long a check waits for its answer.
+    #[must_use]
+    pub fn time_limit(&self) -> Duration {
+        let default = Duration::from_secs(5).min(self.period() * 4 / 5);
+        self.timeout.map_or(default, |timeout| timeout.0.min(self.period()))
+    }
+
+    /// A key that is set and needs cluster version 8.
+    pub(crate) fn version_8_key(&self) -> Option<&'static str> {
+        let keys = [
+            (self.kind == HealthCheckType::Udp, "healthCheck.type udp"),
+            (self.timeout.is_some(), "healthCheck.timeout"),
+            (self.rise.is_some(), "healthCheck.rise"),
+            (self.fall.is_some(), "healthCheck.fall"),
+        ];
+        keys.into_iter().find_map(|(is_set, key)| is_set.then_some(key))
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod allowed_addresses;
 pub mod chain;
+pub mod dhcp_options;
 pub mod domain;
 pub mod dscp;
 pub mod endpoint;
