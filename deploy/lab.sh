@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,demo} \
+for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,octavia,ovn,demo} \
     bgp bgp/{config,daemons,demo} kubernetes kubernetes/{chart,config,reference,servers,demo} vlan vlan/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
@@ -22,6 +22,8 @@ usage: lab.sh [--id LAB] COMMAND
   openstack                               boot guests of two OpenStack projects, with metadata and floating IPs;
                                           uses the lab if it is up, otherwise a temporary one
   openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
+  openstack octavia                       add Octavia with Fabric's provider, or restart it
+  openstack ovn                           restart Neutron with ML2/OVN, until openstack/extra.conf is emptied
   openstack cli ARGUMENT…                 run the openstack client, as admin
   openstack exec -- CMD…                  run CMD beside the OpenStack servers, their Python environment on the path
   openstack stop                          SIGKILL Neutron

@@ -30,7 +30,7 @@ usage: setup.sh [--for GROUP]…
   incus    for tests/incus: the group vm, mmdebstrap, ssh
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
-  openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Keystone, Tempest
+  openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Octavia, Keystone, Tempest
   kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
            Kubernetes, Helm, CoreDNS and the CNI plugins from conda-forge. Needs micromamba on the path
   package  for deploy/package.sh: cargo-deb
@@ -60,7 +60,7 @@ readonly -a BGP=(frr frr-pythontools bird2 python3)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
-readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core uwsgi-core uwsgi-plugin-python3)
+readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core bind9-dnsutils openvswitch-common uwsgi-core uwsgi-plugin-python3)
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a IMAGE=(busybox-static iptables containernetworking-plugins netbase)
 readonly -a PACKAGE=(dpkg-dev)
@@ -298,7 +298,7 @@ main() {
     link_debian_rustc
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
     [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
-    [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Keystone and Tempest"
+    [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Octavia, Keystone and Tempest"
     [[ -z ${groups[runtimes]:-} ]] || install_netavark
     [[ -z ${groups[kubernetes]:-} ]] || install_kubernetes
     [[ -z ${groups[vm]:-} ]] || fetch_package_lists

@@ -9,8 +9,8 @@ lab_openstack() {
     (($# == 0)) || shift
     case $command in
         demo | up) no_more "openstack $command takes no argument" "$@" ;;
-        cli | exec | start | stop) [[ -d $cloud ]] || die "lab '$lab_id' has no OpenStack; start it with: $(script) openstack up" ;;
-        *) usage_error "openstack takes up, cli, exec, stop, start or nothing, not $command" ;;
+        cli | exec | octavia | ovn | start | stop) [[ -d $cloud ]] || die "lab '$lab_id' has no OpenStack; start it with: $(script) openstack up" ;;
+        *) usage_error "openstack takes up, octavia, ovn, cli, exec, stop, start or nothing, not $command" ;;
     esac
     "openstack_$command" "$@"
 }
@@ -18,8 +18,10 @@ lab_openstack() {
 openstack_up() {
     [[ ! -e $cloud ]] || die "lab '$lab_id' already has OpenStack; remove the lab with: $(script) down"
     "$repo/deploy/setup.sh" --for openstack
+    # Tests switch to OVN from inside the lab, where nothing can be downloaded.
+    ovn_files >/dev/null
     if [[ ! -e $(state) ]]; then
-        make_lab 3 ipv4 ''
+        extra_config=$'[providers]\npublic = "ext0"' make_lab 3 ipv4 ''
         write_list
     fi
     [[ $(<"$(state)/underlay") =~ ^(ipv4|routed)$ ]] || die "openstack needs a lab with the underlay ipv4 or routed"

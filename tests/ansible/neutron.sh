@@ -34,7 +34,7 @@ neutron_server() {
 service_plugins = ovn-router,
     segments
 [database]
-connection = mysql+pymysql://neutron:s3cret@192.0.2.2/neutron
+connection = sqlite:////etc/neutron/s3cret.db
 INI
     "$here/fake-ssh.sh" 192.0.2.2 'cat >/etc/neutron/plugins/ml2/ml2_conf.ini' <<'INI'
 [ml2]
@@ -46,6 +46,8 @@ path_mtu = 8980
 owner = stale
 metadata_proxy_shared_secret = old-s3cret
 INI
+    expect 2 "$PYTHON -c 'import sqlalchemy; from neutron.db.migration.models import head
+head.get_metadata().create_all(sqlalchemy.create_engine(\"sqlite:////etc/neutron/s3cret.db\"))'"
 }
 
 neutron() {
@@ -67,6 +69,13 @@ identity_works() {
 refusals() {
     play_fails 'Set fabric_neutron_config.urls' neutron
     play_fails 'No package metadata was found for neutron' neutron -e "@$work/variables.yml" -e fabric_neutron_python=/usr/bin/python3
+    expect 2 "sed -i s/segments/metering/ /etc/neutron/neutron.conf"
+    play_fails 'metering has no effect' neutron -e "@$work/variables.yml"
+    expect 2 "sed -i s/metering/segments/ /etc/neutron/neutron.conf"
+    local older=/usr/local/neutron/lib/python3.11/site-packages/neutron-27.0.0.egg-info
+    expect 2 "printf 'Name: neutron\nVersion: 27.0.0\n' >$older"
+    play_fails 'needs Neutron 29, not 27' neutron -e "@$work/variables.yml"
+    expect 2 "rm $older"
 }
 
 check_mode() {
@@ -111,7 +120,7 @@ renewal() {
 new_driver() {
     expect 1 'echo | tee -a /usr/share/fabric/*.whl'
     neutron
-    printed 'Install the wheel'
+    printed 'Install the wheel\] \** changed'
     restarts 2
 }
 

@@ -1,4 +1,4 @@
-"""bench.py ROUNDS prints the samples of `tests/bench.sh openstack`. It leaves its projects in the lab."""
+"""bench.py ROW ROUNDS prints the samples of `tests/bench.sh openstack`. It leaves its projects in the lab."""
 
 import socket
 import statistics
@@ -16,12 +16,12 @@ from guest import open_socket
 import lab
 import neutron_lab
 
-BINDS_PER_ROUND = 100
+BINDS_PER_ROUND, PAIRS_PER_ROUND = 100, 20
 PROJECTS, PORTS = 10, 1000
 POLL_INTERVAL = 0.005
 
 
-def large_project(database):
+def large_project(database, ports=PORTS):
     """The ports are written with SQL, because the API would take half an hour for all of them."""
     case = Case()
     case.tenant = case.new_tenant()
@@ -32,7 +32,7 @@ def large_project(database):
     case.router(network, gateway=True)
     (group,) = case.tenant.list("security_group", name="default")
     database.begin()
-    for number in range(PORTS):
+    for number in range(ports):
         port_id, (high, low) = str(uuid.uuid4()), divmod(number, 250)
         attributes = insert(database, "standardattributes", resource_type="ports", revision_number=1)
         port = {"id": port_id, "project_id": case.tenant.project_id, "standard_attr_id": attributes}
@@ -75,7 +75,7 @@ def time_bind(database, case, network, peer):
         client.connect((peer.v4, server.getsockname()[1]))
         forwarding = time.monotonic()
     admin().delete("port", guest.port)
-    case.await_endpoint(guest.port, exists=False)
+    neutron_lab.eventually(lambda: neutron_lab.has_endpoint(case.tenant.domain, guest.port["id"]), False)
     return (bound - asked) * 1000, (forwarding - bound) * 1000
 
 
@@ -100,7 +100,17 @@ def worker_megabytes():
     return max(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / 1e6
 
 
-def main(database, rounds):
+def compare_sizes(database, rounds):
+    """Binds ports in turn in a project of 5,000 ports and in one of 10."""
+    projects = [large_project(database, ports) for ports in (5000, 10)]
+    peers = [case.boot(network, "fab3") for case, network in projects]
+    for _ in range(rounds * PAIRS_PER_ROUND):
+        large, small = (time_bind(database, *project, peer)[1] for project, peer in zip(projects, peers, strict=True))
+        print("size_ratio", large / small)
+        print("small_ms", small)
+
+
+def measure_repair(database, rounds):
     case, network = large_project(database)
     peer = case.boot(network, "fab3")
     samples = [time_bind(database, case, network, peer) for _ in range(rounds * BINDS_PER_ROUND)]
@@ -118,4 +128,4 @@ def main(database, rounds):
 if __name__ == "__main__":
     address = str(neutron_lab.CLOUD / "mariadb/socket")
     with closing(pymysql.connect(unix_socket=address, user="root", database="neutron", autocommit=True)) as connection:
-        main(connection, int(sys.argv[1]))
+        {"repair": measure_repair, "sizes": compare_sizes}[sys.argv[1]](connection, int(sys.argv[2]))

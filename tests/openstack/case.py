@@ -5,8 +5,9 @@ import uuid
 from collections import Counter
 
 from cloud import Tenant, admin, public_network
-from guest import Guest
+from guest import Guest, Machine, outside
 
+import lab
 import neutron_lab
 from neutron_lab import eventually
 
@@ -52,6 +53,10 @@ class Case(unittest.TestCase):
     def connect(self, router, subnet):
         return {"id": self.tenant.act("router", router, "add_router_interface", subnet_id=subnet["id"])["port_id"]}
 
+    def floating_ip(self, port, **fields):
+        network_id = public_network()["id"]
+        return self.tenant.create("floatingip", floating_network_id=network_id, port_id=port["id"], **fields)
+
     def group(self, *rules):
         """A security group that allows all egress, and these ingress rules."""
         group = self.tenant.create("security_group", name="test")
@@ -87,11 +92,22 @@ class Case(unittest.TestCase):
         self.await_status(guest.port, "ACTIVE")
         return guest
 
+    def machine(self, name, *addresses, vlan=None):
+        """A machine on the physical network."""
+        lab.add_namespace(name)
+        self.addCleanup(lab.delete_namespace, name)
+        outside.ip(f"link add {name} up master br0 type veth peer name eth0 netns {lab.netns(name)}")
+        self.addCleanup(outside.ip, f"link delete {name}")
+        if vlan:
+            lab.lab_sh("vlan", "tag", name, "eth0", vlan)
+        lab.ip(name, "link set eth0 up", *(f"address add {address} dev eth0" for address in addresses))
+        return Machine(name)
+
     def await_status(self, resource, status, kind="port"):
         eventually(lambda: admin().get(kind, resource)["status"], status)
 
     def await_endpoint(self, port, exists=True):
-        eventually(lambda: ("Endpoint", port["id"]) in neutron_lab.stored(self.tenant.domain), exists)
+        eventually(lambda: neutron_lab.has_endpoint(self.tenant.domain, port["id"]), exists)
 
     def assert_reaches(self, client, server, address, seen_as=None, **options):
         own = options.get("source") or seen_as or (client.v6 if ":" in address else client.v4)

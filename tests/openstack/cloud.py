@@ -95,12 +95,14 @@ class Tenant(Client):
             return admin().list(kind, project_id=self.project_id)
 
         for floating in owned("floatingip"):
+            for forwarding in floating["port_forwardings"]:
+                admin().request("DELETE", f"{_path('floatingip', floating)}/port_forwardings/{forwarding['id']}")
             admin().delete("floatingip", floating)
         for router in owned("router"):
             admin().update("router", router, routes=[])
             for port in admin().list("port", device_id=router["id"], device_owner="network:router_interface"):
                 admin().act("router", router, "remove_router_interface", port_id=port["id"])
-        for kind in ("router", "port", "network", "security_group", "address_group"):
+        for kind in ("router", "trunk", "port", "network", "security_group", "address_group"):
             for resource in owned(kind):
                 admin().delete(kind, resource)
 

@@ -32,23 +32,23 @@ class Machine:
         return subprocess.run(command, capture_output=True).returncode == 0
 
     @contextmanager
-    def connection(self, server, address, port=8080, source=None):
+    def connection(self, server, address, port=8080, source=None, target_port=None):
         """Both ends of a TCP connection."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with ExitStack() as sockets:
             listener = sockets.enter_context(open_socket(server.namespace, family))
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind(("", port))
+            listener.bind(("", target_port or port))
             listener.listen()
             client = sockets.enter_context(open_socket(self.namespace, family))
             client.bind((source or "", 0))
             client.connect((address, port))
             yield client, sockets.enter_context(listener.accept()[0])
 
-    def seen_by(self, server, address, port=8080, source=None):
+    def seen_by(self, server, address, port=8080, source=None, target_port=None):
         """The source address at which a TCP connection arrives, or None if it does not."""
         try:
-            with self.connection(server, address, port, source) as (_, accepted):
+            with self.connection(server, address, port, source, target_port) as (_, accepted):
                 return accepted.getpeername()[0]
         except OSError:
             return None

@@ -21,12 +21,19 @@ def apply(*objects, host=lab.API_HOST, options=""):
     lab.fabricctl(f"apply {options} -f -", host, stdin="\n---\n".join(map(json.dumps, objects)))
 
 
+def _get(path, host=lab.API_HOST):
+    socket = lab.STATE / host / "api.sock"
+    return lab.run(None, "curl", "-q", "-sS", "--noproxy", "*", "--unix-socket", socket, f"http://localhost/v1/{path}")
+
+
+def has_endpoint(domain, name):
+    return "spec" in json.loads(_get(f"domains/{domain}/endpoints/{name}"))
+
+
 def stored(domain, host=lab.API_HOST):
     """The domain's objects, by kind and name."""
-    url = f"http://localhost/v1/watch?seconds=0&domain={domain}"
-    socket = lab.STATE / host / "api.sock"
-    lines = lab.run(None, "curl", "-q", "-fsS", "--noproxy", "*", "--unix-socket", socket, url).splitlines()
-    objects = [event["object"] for event in map(json.loads, lines) if "object" in event]
+    lines = _get(f"watch?seconds=0&domain={domain}", host).splitlines()
+    objects = [event["object"] for event in map(json.loads, lines) if event["type"] == "added"]
     return {(it["kind"], it["name"]): it for it in objects}
 
 
@@ -43,7 +50,11 @@ def worker_group(number):
 
 
 def log_lines():
-    return [line for path in sorted(CLOUD.glob("neutron*/log")) for line in path.read_text().splitlines()]
+    return [
+        line
+        for path in [*CLOUD.glob("neutron*/log"), *CLOUD.glob("octavia*/log")]
+        for line in path.read_text().splitlines()
+    ]
 
 
 def nova_events(port):

@@ -10,5 +10,6 @@ if [[ -z ${FABRIC_LAB:-} ]]; then
     export FABRIC_LAB=t$$-os
     trap 'lab down' EXIT
     lab openstack up
+    lab openstack octavia
 fi
 lab openstack exec -- python -B -W ignore "$here/../run/unittests.py" "$here" "$@"

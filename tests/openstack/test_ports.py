@@ -185,10 +185,13 @@ class Migration(Case):
         admin().request("POST", self.bindings, {"binding": {"host": "fab2.example.org"}})
         self.await_binding("fab1", "fab2")
         admin().update("port", self.moving.port, **{"binding:profile": {"migrating_to": "fab2.example.org"}})
+        # The source forwards, but that says nothing of the destination.
+        eventually(lambda: neutron_lab.nova_events(self.moving.port), [PLUGGED, UNPLUGGED])
+        self.await_endpoint(self.bind(self.port({"id": self.moving.port["network_id"]}), "fab3"))
+        self.assertEqual(admin().get("port", self.moving.port)["status"], "DOWN")
         self.moving.plug("fab2")
-        # Nova may wait for PLUGGED before it starts to copy the guest. The API worker sends UNPLUGGED, and each
-        # process of Neutron batches its own events, so their order varies.
-        eventually(lambda: sorted(neutron_lab.nova_events(self.moving.port)[1:]), [PLUGGED, UNPLUGGED])
+        # Nova may wait for PLUGGED before it starts to copy the guest.
+        eventually(lambda: neutron_lab.nova_events(self.moving.port), [PLUGGED, UNPLUGGED, PLUGGED])
         self.assert_runs_on("fab1")
         self.assertEqual(self.endpoint()["status"]["attachment"]["counter"], 1)
 
@@ -216,3 +219,29 @@ class Migration(Case):
         with self.assertRaisesRegex(Refused, "PortBindingError"):
             admin().request("POST", self.bindings, {"binding": {"host": "elsewhere"}})
         self.assert_runs_on("fab1")
+
+    def test_dead_or_disabled_destination_is_refused(self):
+        def is_refused():
+            try:
+                admin().request("POST", self.bindings, {"binding": {"host": "fab2"}})
+            except Refused as error:
+                return "PortBindingError" in str(error)
+            admin().request("DELETE", f"{self.bindings}/fab2")
+
+        eventually(lambda: [agent["alive"] for agent in admin().list("agent", host="fab2")], [True])
+        agents = admin().list("agent", host="fab2")
+        admin().update("agent", agents[0], admin_state_up=False)
+        refused = is_refused()
+        admin().update("agent", agents[0], admin_state_up=True)
+        self.assertEqual([refused, is_refused()], [True, None])
+        lab.lab_sh("stop", "fab2")
+        self.addCleanup(lab.lab_sh, "start", "fab2")
+        eventually(is_refused, interval=1)
+
+    def test_tap_that_returns_while_no_worker_runs_is_reported(self):
+        neutron_lab.restart_neutron("--workers", 0)
+        self.moving.unplug("fab1")
+        eventually(lambda: "attachment" in self.endpoint()["status"], False)
+        self.moving.plug("fab1")
+        neutron_lab.restart_neutron("--workers", 1)
+        eventually(lambda: neutron_lab.nova_events(self.moving.port), [PLUGGED, PLUGGED])

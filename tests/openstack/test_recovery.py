@@ -81,7 +81,7 @@ class Recovery(Case):
         self.tamper(portSecurity=False)
         self.one.unplug("fab2")
         # As after a restore of Neutron's database, no mark tells of the changes.
-        neutron_lab.sql("DELETE FROM fabric_changes")
+        neutron_lab.sql("DELETE FROM fabric_changes; DELETE FROM fabric_port_changes")
         neutron_lab.restart_neutron("--workers", 1)
         eventually(lambda: neutron_lab.stored(gone.domain), {})
         eventually(self.specs, specs)

@@ -21,8 +21,6 @@ class Refusals(Case):
             self.network(mtu=1000)
         with self.refused("MTU"):
             self.tenant.update("network", network, mtu=1000)
-        with self.refused("external network of the type flat"):
-            admin().update("network", public_network(), **{"router:external": False})
         with self.refused("prefix length"):
             self.subnet(network, "fd00::/124")
         with self.refused("next hop"):
@@ -38,10 +36,8 @@ class Refusals(Case):
         network = self.network("10.0.0.0/24")
         with self.refused("VNIC type"):
             self.port(network, **{"binding:vnic_type": "direct"})
-        with self.refused("DHCP options"):
-            self.port(network, extra_dhcp_opts=[{"opt_name": "mtu", "opt_value": "1300"}])
-        with self.refused("flat network"):
-            admin().create("port", network_id=public_network()["id"], **{"binding:host_id": "fab1"})
+        with self.refused("option 'mtu' is invalid"):
+            self.port(network, extra_dhcp_opts=[{"opt_name": "mtu", "opt_value": "large"}])
 
         virtual, bound = self.port(network), self.bind(self.port(network), "fab1")
         holder = self.port(network, allowed_address_pairs=[{"ip_address": virtual["fixed_ips"][0]["ip_address"]}])
@@ -73,8 +69,8 @@ class Refusals(Case):
         (interface,) = self.tenant.list("port", device_id=router["id"], network_id=network["id"])
         with self.assertRaisesRegex(Refused, "^400"):
             self.tenant.update("port", interface, fixed_ips=[{"ip_address": "10.0.0.254"}])
-        with self.refused("internal IPv4 subnet"):
-            self.tenant.update("router", router, routes=[{"destination": "10.7.0.0/16", "nexthop": "203.0.113.1"}])
+        with self.refused("connected or reserved"):
+            self.tenant.update("router", router, routes=[{"destination": "10.0.0.0/24", "nexthop": "203.0.113.1"}])
         with self.refused("external address"):
             self.network("203.0.113.0/24")
 

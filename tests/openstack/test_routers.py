@@ -5,6 +5,7 @@ from cloud import admin, public_network
 from guest import outside
 
 import lab
+import neutron_lab
 
 OUTSIDE_V4, OUTSIDE_V6 = "203.0.113.1", "2001:db8:e::1"
 
@@ -16,10 +17,6 @@ def external_addresses(router):
 
 
 class Routers(Case):
-    def floating_ip(self, port, **fields):
-        network_id = public_network()["id"]
-        return self.tenant.create("floatingip", floating_network_id=network_id, port_id=port["id"], **fields)
-
     def route_from_outside(self, prefix, via):
         outside.ip(f"route add {prefix} via {via}")
         self.addCleanup(outside.ip, f"route delete {prefix}")
@@ -176,3 +173,41 @@ class Routers(Case):
             lab.ip(host, "link set ext0 down")
             self.addCleanup(lab.ip, host, "link set ext0 up")
         self.await_status(port, "DOWN")
+
+    def test_route_to_an_external_next_hop(self):
+        network, hop = self.network("10.0.0.0/24"), self.machine("hop", "172.16.0.1/32")
+        fixed = admin().create("port", network_id=public_network()["id"], project_id=self.tenant.project_id)[
+            "fixed_ips"
+        ]
+        via = next(each["ip_address"] for each in fixed if "." in each["ip_address"])
+        hop.ip(f"address add {via}/24 dev eth0")
+        router = self.router(network, gateway=True)
+        snat, guests = external_addresses(router)[0], [self.boot(network, host) for host in ("fab1", "fab2")]
+        self.tenant.update("router", router, routes=[{"destination": "172.16.0.0/24", "nexthop": via}])
+        for guest in guests:
+            self.assert_reaches(guest, hop, "172.16.0.1", seen_as=snat)
+            self.assert_reaches(guest, outside, OUTSIDE_V4, seen_as=snat)
+        self.tenant.update("router", router, routes=[])
+        self.assert_blocked(guests[0], hop, "172.16.0.1")
+
+    def test_projects_may_have_the_same_ipv6_subnet(self):
+        sides = []
+        for tenant in (self.tenant, self.new_tenant()):
+            self.tenant = tenant
+            network = self.network("10.0.0.0/24", "fd00::/64")
+            v4, v6 = external_addresses(self.router(network, gateway=True))
+            sides.append((self.boot(network, "fab3"), v6))
+            self.assert_reaches(sides[-1][0], outside, OUTSIDE_V4, seen_as=v4)
+        first, via = sides[0]
+        self.route_from_outside("fd00::/64", via)
+        self.assert_reaches(first, outside, OUTSIDE_V6)
+
+    def test_zone_hints_choose_the_gateway_nodes(self):
+        info = {"network_id": public_network()["id"]}
+        router = self.tenant.create("router", availability_zone_hints=["west"], external_gateway_info=info)
+        self.await_status(self.connect(router, self.network("10.0.0.0/24")["subnets"][0]), "ACTIVE")
+        self.assertEqual(self.tenant.get("router", router)["availability_zones"], ["west"])
+        gateway = neutron_lab.stored(self.tenant.domain)["Gateway", router["id"]]
+        self.assertEqual(gateway["spec"]["nodes"], ["fab2"])
+        zones = self.tenant.request("GET", "/availability_zones?resource=router")["availability_zones"]
+        self.assertEqual([zone["name"] for zone in zones], ["east", "west"])

@@ -43,7 +43,8 @@ neutron_conf() {
     cat <<INI
 [DEFAULT]
 core_plugin = ml2
-service_plugins = fabric-router
+service_plugins = port_forwarding,qos,trunk,fabric-router
+dns_domain = cloud.test.
 api_paste_config = $venv/etc/neutron/api-paste.ini
 state_path = $cloud
 transport_url = fake:/
@@ -56,8 +57,23 @@ auth_type = none
 endpoint = http://$(host_address cloud):8775/v2.1
 [oslo_concurrency]
 lock_path = $cloud/locks
-[keystone_authtoken]
+$(account_section keystone_authtoken)
 www_authenticate_uri = $KEYSTONE_URL
+INI
+}
+
+fabric_section() {
+    cat <<INI
+[fabric]
+urls = $(for host in $(hosts); do echo "https://$(host_address "$host"):7791"; done | paste -sd ,)
+cert_file = $cloud/neutron.pem
+INI
+}
+
+# account_section NAME: the credentials with which a service calls others.
+account_section() {
+    cat <<INI
+[$1]
 auth_url = $KEYSTONE_URL
 auth_type = password
 username = admin
@@ -73,19 +89,20 @@ ml2_conf() {
     cat <<INI
 [ml2]
 mechanism_drivers = fabric
-type_drivers = vxlan,flat
+type_drivers = vxlan,geneve,flat,vlan
 project_network_types = vxlan
-extension_drivers = port_security
+extension_drivers = port_security,qos,dns_domain_ports
 path_mtu = 1480
 [ml2_type_vxlan]
 vni_ranges = 1:4096
 [ml2_type_flat]
 flat_networks = public
-[fabric]
-urls = $(for host in $(hosts); do echo "https://$(host_address "$host"):7791"; done | paste -sd ,)
-cert_file = $cloud/neutron.pem
+[ml2_type_vlan]
+network_vlan_ranges = public
+$(fabric_section)
 external_interfaces = public:ext0
 gateway_nodes = fab1,fab2
+gateway_zones = fab1:east,fab2:west
 metadata_url = http://$(host_address cloud):8775
 metadata_proxy_shared_secret = $(<"$cloud/metadata-secret")
 metadata_address = $METADATA_ADDRESS

@@ -50,11 +50,11 @@ serves() {
     in_workload cloud curl -q -fs --noproxy '*' --max-time 5 "$1"
 }
 
-# start_wsgi NAME PORT PROCESSES: under uWSGI, as OpenStack recommends.
+# start_wsgi NAME PORT PROCESSES [OPTION…]: under uWSGI, as OpenStack recommends.
 start_wsgi() {
     start_server "$1" uwsgi-core --plugin python3 --virtualenv "$venv" --module "$1.wsgi.api:application" \
         --http-socket "127.0.0.1:$2" --add-header 'Connection: close' --buffer-size 65535 \
-        --master --processes "$3" --threads 4 --lazy-apps --need-app --procname-prefix-spaced "$1"
+        --master --processes "$3" --threads 4 --lazy-apps --need-app --procname-prefix-spaced "$1" "${@:4}"
 }
 
 sql() {
@@ -84,8 +84,13 @@ start_keystone() {
         --bootstrap-region-id lab --bootstrap-public-url "$KEYSTONE_URL"
     OS_KEYSTONE_CONFIG_FILES=$cloud/keystone.conf start_wsgi keystone 5000 1
     await_server keystone serves "$KEYSTONE_URL"
-    openstack_cli service create --name neutron network >/dev/null
-    openstack_cli endpoint create --region lab network public "$NEUTRON_URL" >/dev/null
+    add_service network "$NEUTRON_URL"
+}
+
+# add_service TYPE URL
+add_service() {
+    openstack_cli service create --name "$1" "$1" >/dev/null
+    openstack_cli endpoint create --region lab "$1" public "$2" >/dev/null
 }
 
 create_neutron_database() {

@@ -11,9 +11,9 @@ from .client import Node, RefusedError
 from .mirror import Contents
 from .names import Key, Objects, Spec
 
-DELETION_ORDER = ("FloatingIP", "Gateway", "Endpoint", "SecurityPolicy", "Router", "Network")
+DELETION_ORDER = ("FloatingIP", "LoadBalancer", "Gateway", "Chain", "Endpoint", "SecurityPolicy", "Router", "Network")
 # The field in which other objects name one of this kind, which they cannot exist without.
-REFERENCES = {"Network": "network", "Router": "router", "Gateway": "gateway"}
+REFERENCES = {"Network": "network", "Router": "router", "Gateway": "gateway", "Endpoint": "parent"}
 # The lists in which each item grants access.
 GRANTS = ("networks", "routes", "snatAddresses", "poolAddresses", "routedPrefixes", "virtualAddresses")
 # The deny-all policy that an interrupted apply leaves behind.
@@ -129,7 +129,7 @@ class _Attempt:
         self.objects.pop(key, None)
         self.refused.setdefault(key, reason)
         if reference := REFERENCES.get(key.kind):
-            for other in [other for other, spec in self.objects.items() if spec.get(reference) == key.name]:
+            for other in [other for other, spec in self.objects.items() if _referenced(spec, reference) == key.name]:
                 self._leave_out(other, f"its {reference} {key.name} was refused")
 
     def _delete_singly(self) -> None:
@@ -142,6 +142,10 @@ class _Attempt:
             except RefusedError as error:
                 if error.code != "not_found":
                     self.refused.setdefault(key, str(error))
+
+
+def _referenced(spec: Spec, field: str) -> Any:
+    return spec.get(field) or spec.get("trunk", {}).get(field)
 
 
 def _narrowed(stored: Spec, wanted: Spec) -> Spec:
@@ -178,9 +182,9 @@ def _blamed(error: RefusedError, keys: list[Key]) -> dict[Key, str]:
             # A message may quote the value, and the metadata settings have credentials.
             reason = "the value is invalid" if ".metadata" in path else detail["message"]
             # Fabric blames the last changed object for an unchanged one that the apply makes invalid.
-            broken = re.match(r"this change conflicts with FloatingIP (\S+):", reason)
-            if broken and Key("FloatingIP", broken[1]) in keys:
-                key = Key("FloatingIP", broken[1])
+            broken = re.match(r"this change conflicts with (FloatingIP|LoadBalancer) (\S+):", reason)
+            if broken and Key(*broken.groups()) in keys:
+                key = Key(*broken.groups())
             if key.kind != "Domain":
                 blamed[key] = f"{path}: {reason}"
     return blamed

@@ -66,8 +66,13 @@ class Node:
         answer = self.get("/v1/anchors")
         return bool(sum(anchor["state"] == "live" for anchor in answer["anchors"]) >= answer["majority"])
 
-    def member_names(self) -> set[str]:
-        return {member["name"] for member in [self.get("/v1/node"), *self.get("/v1/peers")]}
+    def members(self) -> dict[str, bool]:
+        """Whether each node of the cluster is alive, by name."""
+        peers = {peer["name"]: peer["state"] != "dead" for peer in self.get("/v1/peers")}
+        return peers | {self.get("/v1/node")["name"]: True}
+
+    def cluster_version(self) -> int:
+        return int(self.get("/v1/cluster/upgrade").get("agreed") or 0)
 
     @contextmanager
     def _request(self, method: str, path: str, body: bytes | None, timeout: int) -> Iterator[http.client.HTTPResponse]:

@@ -10,6 +10,7 @@ from .model import Settings
 from .names import LABEL
 
 GROUP = "fabric"
+DEFAULT_DNS_DOMAIN = "openstacklocal"
 NAME = types.String(regex=f"^{LABEL.pattern}$")
 OPTIONS = [
     cfg.ListOpt(
@@ -30,9 +31,11 @@ OPTIONS = [
     cfg.DictOpt(
         "external_interfaces",
         default={},
-        help="The gateway nodes' interface for each flat physical network, such as public:ext0.",
+        help="The gateway nodes' interface for the physical network of each external network, such as public:ext0.",
     ),
-    cfg.ListOpt("gateway_nodes", default=[], item_type=NAME, help="Up to 8 gateway nodes, in order of preference."),
+    cfg.ListOpt("gateway_nodes", default=[], item_type=NAME, help="The nodes over which the routers are spread."),
+    cfg.DictOpt("gateway_zones", default={}, help="NODE:ZONE for each gateway node that is in an availability zone."),
+    cfg.ListOpt("bgp_networks", default=[], help="The physical networks that the gateway nodes announce by BGP."),
     cfg.Opt(
         "host_nodes",
         type=types.Dict(NAME),
@@ -66,14 +69,20 @@ def list_opts() -> list[tuple[str, list[Any]]]:
 
 def settings() -> Settings:
     options = cfg.CONF[GROUP]
-    if options.external_interfaces and not 1 <= len(set(options.gateway_nodes)) == len(options.gateway_nodes) <= 8:
-        raise ValueError("[fabric] external_interfaces needs 1 to 8 different gateway_nodes")
+    if (options.external_interfaces or options.bgp_networks) and not options.gateway_nodes:
+        raise ValueError("[fabric] external_interfaces and bgp_networks need gateway_nodes")
+    if not options.gateway_zones.keys() <= set(options.gateway_nodes):
+        raise ValueError("[fabric] gateway_zones names a node that is not in gateway_nodes")
+    dns_domain = (getattr(cfg.CONF, "dns_domain", None) or DEFAULT_DNS_DOMAIN).lower().rstrip(".")
     if len(options.dns_forwarders) > 4:
         raise ValueError("[fabric] dns_forwarders takes at most 4 addresses")
     return Settings(
         owner=options.owner,
         external_interfaces=options.external_interfaces,
-        gateway_nodes=tuple(options.gateway_nodes),
+        gateway_nodes=tuple(dict.fromkeys(options.gateway_nodes)),
+        gateway_zones=options.gateway_zones,
+        bgp_networks=tuple(options.bgp_networks),
+        dns_domain=None if dns_domain == DEFAULT_DNS_DOMAIN else dns_domain,
         host_nodes=options.host_nodes,
         dns_forwarders=tuple(map(ip_address, options.dns_forwarders)),
         metadata_url=options.metadata_url,

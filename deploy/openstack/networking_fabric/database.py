@@ -13,23 +13,33 @@ from neutron_lib import constants
 
 from .model import (
     AddressPair,
+    BandwidthLimit,
+    DhcpOption,
     FloatingIP,
+    Forwarding,
+    ForwardingIP,
     GatewayPort,
     Network,
     Port,
     Prefix,
     Project,
+    QosPolicy,
     Route,
     Router,
     RouterPort,
     Rule,
     Subnet,
+    Tag,
+    Trunk,
 )
 
 VIF_TYPE = "tap"
+VIF_DETAILS = {"port_filter": True}
 INTERFACE = constants.DEVICE_OWNER_ROUTER_INTF
 GATEWAY = constants.DEVICE_OWNER_ROUTER_GW
 FLOATING_IP = constants.DEVICE_OWNER_FLOATINGIP
+LOAD_BALANCER = "Octavia"
+OWN_PORTS = "JOIN networks n ON n.id = p.network_id WHERE n.project_id = :project"
 
 # A session or connection of SQLAlchemy. Reading a project takes a transaction, so that all queries see one state.
 Session = Any
@@ -48,8 +58,7 @@ def project_ids(session: Session) -> list[str]:
 def read_project(session: Session, project_id: str, port_ids: Collection[str] | None = None) -> Project:
     """With `port_ids`, it has only those workload ports."""
     project = Project(project_id, _networks(session, project_id))
-    scope = "JOIN networks n ON n.id = p.network_id WHERE n.project_id = :project"
-    scope += f" AND p.device_owner NOT IN ('{INTERFACE}', '{GATEWAY}', '{FLOATING_IP}')"
+    scope = f"{OWN_PORTS} AND p.device_owner NOT IN ('{INTERFACE}', '{GATEWAY}', '{FLOATING_IP}')"
     values: dict[str, Any] = {"project": project_id}
     if port_ids is not None:
         scope += " AND p.id IN :ports"
@@ -59,6 +68,12 @@ def read_project(session: Session, project_id: str, port_ids: Collection[str] | 
     project.routers = _routers(session, project_id)
     project.interfaces = _interfaces(session, project_id)
     project.floating_ips = _floating_ips(session, project_id)
+    project.forwarding_ips = _forwarding_ips(session, project_id)
+    query = f"SELECT t.id, t.port_id, t.status FROM trunks t JOIN ports p ON p.id = t.port_id {OWN_PORTS}"
+    project.trunks = [Trunk(*row) for row in rows(session, query, project=project_id)]
+    for port in project.ports:
+        port.qos_policy_id = port.qos_policy_id or project.networks[port.network_id].qos_policy_id
+    project.qos_policies = _qos_policies(session, {port.qos_policy_id for port in project.ports if port.qos_policy_id})
     return project
 
 
@@ -75,28 +90,9 @@ def ports_with_pairs(session: Session, network_id: str) -> set[str]:
     return {row[0] for row in pairs + rows(session, query, network=network_id, macs=macs, addresses=addresses)}
 
 
-def routed_elsewhere(session: Session, project_id: str) -> list[Prefix]:
-    """What `routers.routed_prefixes` returns for the routers of all other projects."""
-    query = f"""SELECT DISTINCT s.cidr FROM routers r
-        JOIN ipallocations outer_ip ON outer_ip.port_id = r.gw_port_id
-        JOIN subnets outer_subnet ON outer_subnet.id = outer_ip.subnet_id
-        JOIN routerports rp ON rp.router_id = r.id AND rp.port_type = '{INTERFACE}'
-        JOIN ipallocations a ON a.port_id = rp.port_id
-        JOIN subnets s ON s.id = a.subnet_id AND s.ip_version = outer_subnet.ip_version
-        WHERE r.project_id != :project AND (s.ip_version = 6 OR NOT r.enable_snat)"""
-    return [_prefix(cidr) for (cidr,) in rows(session, query, project=project_id)]
-
-
 def bound_host(session: Session, port_id: str) -> str | None:
     query = "SELECT host FROM ml2_port_bindings WHERE port_id = :port AND status = 'ACTIVE' AND vif_type = :type"
     return next((host for (host,) in rows(session, query, port=port_id, type=VIF_TYPE)), None)
-
-
-def set_floating_ip_status(session: Session, floating: FloatingIP, status: str) -> None:
-    """Does nothing if the floating IP has moved since it was read."""
-    query = "UPDATE floatingips SET status = :status WHERE id = :id AND router_id = :router AND fixed_ip_address = :ip"
-    values = {"status": status, "id": floating.id, "router": floating.router_id, "ip": str(floating.fixed_address)}
-    session.execute(sqlalchemy.text(query), values)
 
 
 def reset_floating_ip_status(session: Session, floating_id: str) -> None:
@@ -125,22 +121,42 @@ def _mac(text: str) -> str:
 
 def _networks(session: Session, project_id: str) -> dict[str, Network]:
     networks: dict[str, Network] = {}
-    query = """SELECT n.id, n.admin_state_up, n.mtu, s.network_type, s.physical_network, e.network_id AS is_external
+    query = """SELECT n.id, n.admin_state_up, n.mtu, s.network_type, s.physical_network, e.network_id AS is_external,
+            s.segmentation_id, q.policy_id, d.dns_domain
         FROM networks n JOIN networksegments s ON s.network_id = n.id
         LEFT JOIN externalnetworks e ON e.network_id = n.id
+        LEFT JOIN qos_network_policy_bindings q ON q.network_id = n.id
+        LEFT JOIN networkdnsdomains d ON d.network_id = n.id
         WHERE n.project_id = :project ORDER BY n.id, s.segment_index"""
     for row in rows(session, query, project=project_id):
         network = Network(
             row.id, row.network_type, row.physical_network, 0, bool(row.is_external), bool(row.admin_state_up), row.mtu
         )
+        network.vlan = row.segmentation_id if row.network_type == constants.TYPE_VLAN else None
+        network.qos_policy_id, network.dns_domain = row.policy_id, row.dns_domain or ""
+        network.has_instances = not network.is_overlay and _has_instances(session, row.id)
         networks.setdefault(row.id, network).segments += 1
+    _add_subnets(session, project_id, networks)
+    return networks
 
+
+def _has_instances(session: Session, network_id: str) -> bool:
+    query = """SELECT 1 FROM ports p JOIN ml2_port_bindings b ON b.port_id = p.id
+        LEFT JOIN subports s ON s.port_id = p.id WHERE p.network_id = :network
+        AND (b.host != '' OR s.port_id IS NOT NULL) AND p.device_owner NOT IN :owners LIMIT 1"""
+    return bool(rows(session, query, network=network_id, owners=[INTERFACE, GATEWAY, FLOATING_IP]))
+
+
+def _add_subnets(session: Session, project_id: str, networks: dict[str, Network]) -> None:
     subnets: dict[str, Subnet] = {}
     scope = "JOIN networks n ON n.id = s.network_id WHERE n.project_id = :project"
-    for row in rows(session, f"SELECT s.* FROM subnets s {scope} ORDER BY s.cidr", project=project_id):
+    query = f"""SELECT s.*, a.port_id AS gateway_port FROM subnets s
+        LEFT JOIN ipallocations a ON a.ip_address = s.gateway_ip AND a.subnet_id = s.id {scope} ORDER BY s.cidr"""
+    for row in rows(session, query, project=project_id):
         gateway = ip_address(row.gateway_ip) if row.gateway_ip else None
         slaac = bool({row.ipv6_address_mode, row.ipv6_ra_mode} & {constants.IPV6_SLAAC, constants.DHCPV6_STATELESS})
         subnets[row.id] = Subnet(row.id, _prefix(row.cidr), gateway, bool(row.enable_dhcp), slaac)
+        subnets[row.id].gateway_is_port, subnets[row.id].has_segment = bool(row.gateway_port), bool(row.segment_id)
         networks[row.network_id].subnets.append(subnets[row.id])
     scope = f"JOIN subnets s ON s.id = x.subnet_id {scope}"
     for row in rows(session, f"SELECT x.* FROM dnsnameservers x {scope} ORDER BY x.`order`", project=project_id):
@@ -148,12 +164,15 @@ def _networks(session: Session, project_id: str) -> dict[str, Network]:
     query = f"SELECT x.* FROM subnetroutes x {scope} ORDER BY x.destination, x.nexthop"
     for row in rows(session, query, project=project_id):
         subnets[row.subnet_id].routes.append(Route(_prefix(row.destination), ip_address(row.nexthop)))
-    return networks
+    query = """SELECT a.subnet_id FROM ports p JOIN ipallocations a ON a.port_id = p.id
+        WHERE p.network_id IN :networks AND p.device_owner = :owner"""
+    for (subnet_id,) in rows(session, query, networks=list(networks), owner=LOAD_BALANCER):
+        subnets[subnet_id].has_load_balancer = True
 
 
 def _ports(session: Session, scope: str, values: dict[str, Any]) -> list[Port]:
-    def details(table: str, columns: str) -> list[Any]:
-        query = f"SELECT x.port_id, {columns} FROM {table} x JOIN ports p ON p.id = x.port_id {scope}"
+    def details(table: str, columns: str, joins: str = "") -> list[Any]:
+        query = f"SELECT x.port_id, {columns} FROM {table} x JOIN ports p ON p.id = x.port_id {joins} {scope}"
         return sorted(map(tuple, rows(session, query, **values)))
 
     query = f"""SELECT p.id, p.network_id, p.project_id, p.mac_address, p.device_id, p.admin_state_up, p.status
@@ -170,18 +189,44 @@ def _ports(session: Session, scope: str, values: dict[str, Any]) -> list[Port]:
         ports[port_id].port_security = bool(enabled)
     for port_id, mac, prefix in details("allowedaddresspairs", "x.mac_address, x.ip_address"):
         ports[port_id].pairs.append(AddressPair(_mac(mac), _prefix(prefix)))
-    for port_id, status, host, vif_type, profile in details(
-        "ml2_port_bindings", "x.status, x.host, x.vif_type, x.profile"
-    ):
+    for port_id, name, domain in details("portdnses", "x.dns_name, x.dns_domain"):
+        ports[port_id].dns_name, ports[port_id].dns_domain = name.lower(), domain.lower()
+    for port_id, *option in details("extradhcpopts", "x.opt_name, x.opt_value, x.ip_version"):
+        ports[port_id].dhcp_options.append(DhcpOption(*option))
+    for port_id, policy_id in details("qos_port_policy_bindings", "x.policy_id"):
+        ports[port_id].qos_policy_id = policy_id
+    joins = "JOIN standardattributes a ON a.id = p.standard_attr_id"
+    _add_bindings(ports, details("ml2_port_bindings", "x.status, x.host, x.vif_type, x.profile, a.updated_at", joins))
+    joins = "JOIN trunks t ON t.id = x.trunk_id"
+    for port_id, parent_id, vlan in details("subports", "t.port_id, x.segmentation_id", joins):
+        port, parent = ports[port_id], ports.get(parent_id)
+        port.tag = Tag(parent_id, vlan)
+        port.host, port.is_bound = (parent.host, parent.is_bound) if parent else (None, False)
+    return [ports[port_id] for port_id in sorted(ports)]
+
+
+def _add_bindings(ports: dict[str, Port], bindings: list[Any]) -> None:
+    for port_id, status, host, vif_type, profile, updated_at in bindings:
         port = ports[port_id]
+        port.updated_at = updated_at
         if status == constants.ACTIVE and host and vif_type != "binding_failed":
             port.host, port.is_bound = host, vif_type == VIF_TYPE
             if "migrating_to" in profile and isinstance(target := json.loads(profile).get("migrating_to"), str):
-                port.migration_host = target
+                port.migration_host, port.is_migrating = target, bool(target)
         elif status == constants.INACTIVE and vif_type == VIF_TYPE:
             # The source's binding is inactive too once Nova has activated the destination's, but it is unbound.
             port.migration_host = port.migration_host or host
-    return [ports[port_id] for port_id in sorted(ports)]
+
+
+def _qos_policies(session: Session, ids: set[str]) -> dict[str, QosPolicy]:
+    if not (policies := {policy_id: QosPolicy() for policy_id in sorted(ids)}):
+        return policies
+    query = "SELECT * FROM qos_bandwidth_limit_rules WHERE qos_policy_id IN :ids ORDER BY direction"
+    for row in rows(session, query, ids=list(ids)):
+        policies[row.qos_policy_id].limits.append(BandwidthLimit(row.direction, row.max_kbps, row.max_burst_kbps or 0))
+    for row in rows(session, "SELECT * FROM qos_dscp_marking_rules WHERE qos_policy_id IN :ids", ids=list(ids)):
+        policies[row.qos_policy_id].dscp = row.dscp_mark
+    return policies
 
 
 def _rules(session: Session, group_ids: list[str]) -> dict[str, list[Rule]]:
@@ -202,9 +247,10 @@ def _rules(session: Session, group_ids: list[str]) -> dict[str, list[Rule]]:
 
 
 def _routers(session: Session, project_id: str) -> dict[str, Router]:
-    query = "SELECT id, admin_state_up, enable_snat FROM routers WHERE project_id = :project ORDER BY id"
+    query = """SELECT r.id, r.admin_state_up, r.enable_snat, x.availability_zone_hints AS zones FROM routers r
+        LEFT JOIN router_extra_attributes x ON x.router_id = r.id WHERE r.project_id = :project ORDER BY r.id"""
     routers = {
-        row.id: Router(row.id, bool(row.admin_state_up), bool(row.enable_snat))
+        row.id: Router(row.id, bool(row.admin_state_up), bool(row.enable_snat), zones=json.loads(row.zones or "[]"))
         for row in rows(session, query, project=project_id)
     }
     query = "SELECT * FROM routerroutes WHERE router_id IN :ids ORDER BY destination, nexthop"
@@ -213,19 +259,26 @@ def _routers(session: Session, project_id: str) -> dict[str, Router]:
     # A router's ports are found by device_id, because Neutron links them to it only after it has committed them.
     # Any user can give a port that device_id and device_owner, but only Neutron creates one without a project.
     query = f"""SELECT p.id, p.device_id, p.network_id, p.status, p.admin_state_up AND n.admin_state_up AS enabled,
-            g.physical_network, a.ip_address, s.gateway_ip
+            g.physical_network, g.segmentation_id, a.ip_address, s.gateway_ip, s.cidr
         FROM ports p JOIN networks n ON n.id = p.network_id
         JOIN routers r ON r.id = p.device_id AND (p.id = r.gw_port_id OR p.project_id = '')
-        LEFT JOIN networksegments g ON g.network_id = n.id AND g.network_type = 'flat'
+        LEFT JOIN networksegments g ON g.network_id = n.id AND g.network_type IN ('flat', 'vlan')
         LEFT JOIN ipallocations a ON a.port_id = p.id LEFT JOIN subnets s ON s.id = a.subnet_id
         WHERE p.device_id IN :ids AND p.device_owner = '{GATEWAY}' ORDER BY p.standard_attr_id, a.ip_address"""
     for row in rows(session, query, ids=list(routers)):
         router = routers[row.device_id]
         router.gateway = port = router.gateway or GatewayPort(
-            row.id, router.id, row.network_id, bool(row.enabled), row.status, physical_network=row.physical_network
+            row.id,
+            router.id,
+            row.network_id,
+            bool(row.enabled),
+            row.status,
+            physical_network=row.physical_network,
+            vlan=row.segmentation_id,
         )
         if row.id == port.id and row.ip_address:
             port.addresses.append(ip_address(row.ip_address))
+            port.prefixes.append(_prefix(row.cidr))
             if row.gateway_ip and ip_address(row.gateway_ip) not in port.next_hops:
                 port.next_hops.append(ip_address(row.gateway_ip))
     return routers
@@ -251,3 +304,17 @@ def _floating_ips(session: Session, project_id: str) -> list[FloatingIP]:
         address, fixed_address = ip_address(row.floating_ip_address), ip_address(row.fixed_ip_address)
         floating_ips.append(FloatingIP(row.id, address, row.router_id, row.fixed_port_id, fixed_address, row.status))
     return floating_ips
+
+
+def _forwarding_ips(session: Session, project_id: str) -> list[ForwardingIP]:
+    query = """SELECT x.*, f.floating_ip_address, f.router_id, f.status FROM portforwardings x
+        JOIN floatingips f ON f.id = x.floatingip_id JOIN routers r ON r.id = f.router_id
+        WHERE r.project_id = :project ORDER BY x.standard_attr_id"""
+    found: dict[str, ForwardingIP] = {}
+    for row in rows(session, query, project=project_id):
+        floating = ForwardingIP(row.floatingip_id, ip_address(row.floating_ip_address), row.router_id, row.status)
+        external = range(row.external_port_start, row.external_port_end + 1)
+        internal = range(row.internal_port_start, row.internal_port_end + 1)
+        rule = Forwarding(row.protocol.lower(), external, ip_address(row.internal_ip_address), internal)
+        found.setdefault(floating.id, floating).forwardings.append(rule)
+    return list(found.values())

@@ -1,16 +1,20 @@
 """The L3 service plugin: Neutron's own database logic for routers and floating IPs, without agents."""
 
+import json
 from typing import Any
 
 from neutron.db import dns_db, extraroute_db, l3_fip_pools_db, l3_fip_port_details, l3_gwmode_db
+from neutron.db.availability_zone import router as router_zones
 from neutron.db.models import l3 as l3_models
 from neutron.quota import resource_registry
 from neutron_lib import constants
 from neutron_lib.callbacks import events, registry, resources
+from neutron_lib.exceptions import availability_zone as zone_exceptions
 from neutron_lib.plugins import constants as plugin_constants
+from neutron_lib.plugins import directory
 from neutron_lib.services import base
 
-from . import database, hooks
+from . import config, database, hooks, routers
 
 
 class FabricRouterPlugin(
@@ -20,6 +24,7 @@ class FabricRouterPlugin(
     dns_db.DNSDbMixin,
     l3_fip_port_details.Fip_port_details_db_mixin,
     l3_fip_pools_db.FloatingIPPoolsDbMixin,
+    router_zones.RouterAvailabilityZoneMixin,
 ):
     supported_extension_aliases = (
         "router",
@@ -28,6 +33,7 @@ class FabricRouterPlugin(
         "extraroute-atomic",
         "fip-port-details",
         "floatingip-pools",
+        "router_availability_zone",
     )
     # Neutron reads this to refuse an update of an interface port's addresses.
     IP_UPDATE_NOT_ALLOWED_LIST = (database.INTERFACE,)
@@ -45,8 +51,13 @@ class FabricRouterPlugin(
             (_gateway_changed, resources.ROUTER_GATEWAY, events.PRECOMMIT_UPDATE),
             (_floating_ip_created, resources.FLOATING_IP, events.PRECOMMIT_CREATE),
             (_floating_ip_updated, resources.FLOATING_IP, events.PRECOMMIT_UPDATE),
+            (_ports_linked, resources.ROUTER_INTERFACE, events.AFTER_CREATE),
+            (_ports_linked, resources.ROUTER_GATEWAY, events.AFTER_CREATE),
         ):
             registry.subscribe(callback, resource, event)
+        # ML2 knows only the zones of DHCP and L3 agents, and has no hook for others.
+        core = directory.get_plugin()
+        core.get_availability_zones, core.validate_availability_zones = _list_zones, self.validate_availability_zones
 
     @classmethod
     def get_plugin_type(cls) -> str:
@@ -59,6 +70,15 @@ class FabricRouterPlugin(
         """Nothing is scheduled, but Neutron applies IP_UPDATE_NOT_ALLOWED_LIST only to routers that say so."""
         return True
 
+    def validate_availability_zones(self, context: Any, resource_type: str, zones: list[str] | None) -> None:
+        if unknown := set(zones or []) - set(config.settings().gateway_zones.values()):
+            raise zone_exceptions.AvailabilityZoneNotFound(availability_zone=min(unknown))
+
+    def get_router_availability_zones(self, router: Any) -> list[str]:
+        settings, extra = config.settings(), router["extra_attributes"] or {}
+        nodes = routers.gateway_nodes(router["id"], json.loads(extra.get("availability_zone_hints") or "[]"), settings)
+        return sorted({zone for node, zone in settings.gateway_zones.items() if node in nodes and router["gw_port_id"]})
+
     def create_floatingip(self, context: Any, floatingip: Any) -> Any:
         return super().create_floatingip(context, floatingip, initial_status=constants.FLOATINGIP_STATUS_DOWN)
 
@@ -66,6 +86,21 @@ class FabricRouterPlugin(
         updated = super().update_floatingip(context, id, floatingip)
         # Neutron builds its answer before the hook resets the status.
         return updated | self.get_floatingip(context, id, fields=["status"])
+
+
+def _list_zones(context: Any, filters: dict[str, list[str]] | None = None, **_: Any) -> list[dict[str, str]]:
+    """Every host serves DHCP, so a network is in every zone."""
+    zones = [
+        {"name": name, "resource": resource, "state": "available", "project_id": context.project_id}
+        for name in sorted(set(config.settings().gateway_zones.values()))
+        for resource in ("network", "router")
+    ]
+    return [zone for zone in zones if all(zone.get(key) in values for key, values in (filters or {}).items())]
+
+
+def _ports_linked(*_: Any, payload: Any) -> None:
+    """Neutron links a port to its router after it has committed the port. Only then is an IPv6 prefix routed."""
+    hooks.mark(payload.context, hooks.ROUTER, payload.resource_id)
 
 
 def _router_changed(*_: Any, payload: Any) -> None:

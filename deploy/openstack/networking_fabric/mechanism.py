@@ -11,15 +11,16 @@ from neutron_lib.api.definitions import portbindings
 from neutron_lib.callbacks import events, registry, resources
 from neutron_lib.plugins.ml2 import api
 
-from . import config, database, hooks, policies, tables
-from .client import UnavailableError
+from . import agents, config, database, hooks, policies, services, tables
 from .hooks import UnsupportedByFabric
-from .model import OVERLAY_TYPES
-from .names import LABEL, node_name
+from .model import OVERLAY_TYPES, PROVIDER_TYPES
+from .names import domain_name, node_name
 from .worker import FabricWorker
 
 LOG = logging.getLogger(__name__)
 
+# ML2 offers these whatever the driver.
+UNSUPPORTED_EXTENSIONS = {"dhcp_agent_scheduler", "qinq", "vlan-transparent", "security-groups-default-statefulness"}
 CHECKED_PORT_FIELDS = (
     "allowed_address_pairs",
     "device_id",
@@ -27,6 +28,7 @@ CHECKED_PORT_FIELDS = (
     "extra_dhcp_opts",
     "fixed_ips",
     "mac_address",
+    "qos_policy_id",
     "security_groups",
     portbindings.HOST_ID,
     portbindings.VNIC_TYPE,
@@ -36,10 +38,11 @@ CHECKED_PORT_FIELDS = (
 class FabricMechanismDriver(api.MechanismDriver):
     def initialize(self) -> None:
         self._settings = config.settings()
-        self._members: set[str] = set()
+        self._hosts = agents.Hosts()
         # An invalid option or an unreadable certificate should stop the start.
         config.nodes()
         tables.create()
+        services.register()
         for callback, resource, event in (
             (_check_group, resources.SECURITY_GROUP, events.BEFORE_CREATE),
             (_check_group, resources.SECURITY_GROUP, events.BEFORE_UPDATE),
@@ -47,6 +50,7 @@ class FabricMechanismDriver(api.MechanismDriver):
             (_rule_created, resources.SECURITY_GROUP_RULE, events.PRECOMMIT_CREATE),
             (_rule_deleted, resources.SECURITY_GROUP_RULE, events.PRECOMMIT_DELETE),
             (_address_group_changed, resources.ADDRESS_GROUP, events.AFTER_UPDATE),
+            (_segment_created, resources.SEGMENT, events.PRECOMMIT_CREATE),
         ):
             registry.subscribe(callback, resource, event)
         # ML2 calls no driver when Nova adds or deletes the inactive binding of a migration.
@@ -60,31 +64,20 @@ class FabricMechanismDriver(api.MechanismDriver):
     def connectivity(self) -> Any:
         return portbindings.CONNECTIVITY_L2
 
-    def check_vlan_transparency(self, context: Any) -> bool:
-        return False
-
-    def check_vlan_qinq(self, context: Any) -> bool:
-        return False
+    def supported_extensions(self, extensions: set[str]) -> set[str]:
+        return extensions - UNSUPPORTED_EXTENSIONS
 
     def bind_port(self, context: Any) -> None:
         node = node_name(context.host, self._settings)
-        segments = [segment for segment in context.segments_to_bind if segment[api.NETWORK_TYPE] in OVERLAY_TYPES]
-        if not self._is_member(node):
-            LOG.warning("Port %s cannot be bound: Fabric has no node %s", context.current["id"], node)
+        domain, types = (
+            domain_name(context.network.current["project_id"], self._settings),
+            OVERLAY_TYPES + PROVIDER_TYPES,
+        )
+        segments = [segment for segment in context.segments_to_bind if segment[api.NETWORK_TYPE] in types]
+        if reason := self._hosts.refusal(node, domain, context.current["id"]):
+            LOG.warning("Port %s cannot be bound: %s", context.current["id"], reason)
         elif segments and context.current[portbindings.VNIC_TYPE] == portbindings.VNIC_NORMAL:
-            context.set_binding(segments[0][api.ID], database.VIF_TYPE, {portbindings.CAP_PORT_FILTER: True})
-
-    def _is_member(self, name: str) -> bool:
-        """Assumes so while Fabric is unavailable, because Neutron does not retry a failed binding."""
-        if name in self._members or not LABEL.fullmatch(name):
-            return name in self._members
-        for node in config.nodes():
-            try:
-                self._members = node.member_names()
-                return name in self._members
-            except UnavailableError as error:
-                LOG.warning("Fabric is unavailable: %s", error)
-        return True
+            context.set_binding(segments[0][api.ID], database.VIF_TYPE, database.VIF_DETAILS)
 
     def create_network_precommit(self, context: Any) -> None:
         _network_changed(context.plugin_context, context.current["id"], context.current["id"])
@@ -105,7 +98,7 @@ class FabricMechanismDriver(api.MechanismDriver):
     def create_port_precommit(self, context: Any) -> None:
         _check_port(context.plugin_context, context.current)
         _block_port(context.plugin_context, context.current)
-        hooks.mark(context.plugin_context, *_owner_of(context.current))
+        _mark_port(context.plugin_context, context.current)
 
     def update_port_precommit(self, context: Any) -> None:
         port = context.current
@@ -115,11 +108,10 @@ class FabricMechanismDriver(api.MechanismDriver):
         _block_port(context.plugin_context, port)
         # A change of the status alone is the driver's own. After adding a SLAAC address, Neutron reports no change.
         if changed - {"revision_number", "updated_at"} != {"status"}:
-            for owner in {_owner_of(context.original), _owner_of(port)}:
-                hooks.mark(context.plugin_context, *owner)
+            _mark_port(context.plugin_context, context.original, port)
 
     def delete_port_precommit(self, context: Any) -> None:
-        hooks.mark(context.plugin_context, *_owner_of(context.current))
+        _mark_port(context.plugin_context, context.current)
 
 
 def _network_changed(context: Any, network_id: str, resource_id: str) -> None:
@@ -137,9 +129,13 @@ def _owner_of(port: dict[str, Any]) -> tuple[str, str]:
     return hooks.NETWORK, port["network_id"]
 
 
+def _mark_port(context: Any, *states: dict[str, Any]) -> None:
+    is_workload = not any(port["device_owner"].startswith(("network:", database.LOAD_BALANCER)) for port in states)
+    for owner in set(map(_owner_of, states)):
+        hooks.mark(context, *owner, states[0]["id"] if is_workload else None)
+
+
 def _check_port(context: Any, port: dict[str, Any]) -> None:
-    if port.get("extra_dhcp_opts"):
-        raise UnsupportedByFabric(reason="a port cannot have extra DHCP options")
     if port[portbindings.VNIC_TYPE] != portbindings.VNIC_NORMAL:
         raise UnsupportedByFabric(reason="a port must have the VNIC type normal")
     if port["device_owner"] != database.FLOATING_IP:
@@ -159,7 +155,12 @@ def _block_port(context: Any, port: dict[str, Any]) -> None:
 
 def _binding_changed(_mapper: Any, connection: Any, binding: Any) -> None:
     if binding.status == constants.INACTIVE:
-        tables.mark(connection, hooks.affected(connection, hooks.PORT, binding.port_id))
+        tables.mark(connection, hooks.affected(connection, hooks.PORT, binding.port_id), binding.port_id)
+
+
+def _segment_created(*_: Any, payload: Any) -> None:
+    if payload.latest_state["segment_index"]:
+        raise UnsupportedByFabric(reason="a network can have only one segment")
 
 
 def _check_group(*_: Any, payload: Any) -> None:

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 from .client import Node, RefusedError, UnavailableError
@@ -16,7 +17,7 @@ QUORUM_INTERVAL = 5
 RECONNECT_DELAY = 1
 # Refused changes to these kinds keep part of the stored spec, because whole networks depend on them.
 KEPT_KINDS = ("Domain", "Network", "Router", "Gateway")
-NOT_FORWARDING = {"NotAttached", "PortWaiting", "UnknownNode", "AddressConflict", "NoActiveNode"}
+NOT_FORWARDING = {"NotAttached", "PortWaiting", "UnknownNode", "AddressConflict", "NoActiveNode", "NoBackend"}
 
 
 @dataclass(frozen=True)
@@ -30,16 +31,26 @@ class Stored:
     is_forwarding: bool = True
     # Only for KEPT_KINDS.
     spec: Spec | None = field(default=None, repr=False)
+    # An endpoint's host and those with a standby port. None if the node is too old to report them.
+    ready_nodes: tuple[str, ...] | None = None
+    # In UTC.
+    attached_at: datetime | None = None
+    # A load balancer's.
+    addresses: tuple[str, ...] = ()
 
     @classmethod
     def parse(cls, stored: dict[str, Any]) -> "Stored":
         kind, spec, status = stored["kind"], stored["spec"], stored["status"]
         reasons = {condition["reason"] for condition in status["conditions"]}
+        details: dict[str, Any] = {"addresses": tuple(spec["addresses"])} if kind == "LoadBalancer" else {}
+        if "attached_at" in status:
+            details["attached_at"] = datetime.fromisoformat(status["attached_at"]).replace(tzinfo=None)
+            details["ready_nodes"] = (status["attachment"]["name"], *status.get("standby", []))
         if kind == "Endpoint":
             attachment, binding = status.get("attachment", {}), spec.get("binding", {})
             nodes = (binding.get("node"), binding.get("standbyNode"))
-            is_forwarding = bool(attachment) and attachment["name"] in nodes and attachment["state"] != "dead"
-            is_forwarding = is_forwarding and not reasons & NOT_FORWARDING
+            is_in_place = bool(attachment) and ("trunk" in spec or attachment["name"] in nodes)
+            is_forwarding = is_in_place and attachment["state"] != "dead" and not reasons & NOT_FORWARDING
         elif kind == "Gateway":
             # One unknown node among several does not stop a gateway.
             is_forwarding = "active" in status and "AddressConflict" not in reasons
@@ -47,7 +58,7 @@ class Stored:
             is_forwarding = not reasons & NOT_FORWARDING
         user = status["author"].rpartition("@")[0]
         kept = spec if kind in KEPT_KINDS else None
-        return cls(stored["version"], spec.get("owner"), user, status["versions"] > 1, is_forwarding, kept)
+        return cls(stored["version"], spec.get("owner"), user, status["versions"] > 1, is_forwarding, kept, **details)
 
 
 Contents = dict[Key, Stored]
@@ -56,7 +67,9 @@ Contents = dict[Key, Stored]
 class Mirror:
     """Follows one node for as long as it works and has a quorum. The driver writes to that node only."""
 
-    def __init__(self, nodes: Callable[[], list[Node]], prefix: str, on_change: Callable[[str], None]) -> None:
+    def __init__(
+        self, nodes: Callable[[], list[Node]], prefix: str, on_change: Callable[[str, set[Key]], None]
+    ) -> None:
         self._nodes = nodes
         self._prefix = prefix
         self._on_change = on_change
@@ -69,6 +82,9 @@ class Mirror:
         """None while no node is followed."""
         with self._lock:
             return (self._node, dict(self._domains.get(domain, {}))) if self._node else None
+
+    def node(self) -> Node | None:
+        return self._node
 
     def domains(self) -> list[str]:
         with self._lock:
@@ -128,26 +144,32 @@ class Mirror:
 
     def _commit(self, node: Node, events: list[dict[str, Any]], is_first: bool) -> None:
         with self._lock:
-            before = self._domains
-            touched = {event.get("object", event)["domain"] for event in events} | (set(before) if is_first else set())
-            after = {domain: {} if is_first else dict(before.get(domain, {})) for domain in touched}
-            for event in events:
-                subject = event.get("object", event)
-                contents, key = after[subject["domain"]], Key(subject["kind"], subject["name"])
-                if event["type"] == "deleted":
-                    contents.pop(key, None)
-                else:
-                    contents[key] = Stored.parse(subject)
-            changed = [domain for domain in touched if after[domain] != before.get(domain, {})]
-            for domain, contents in after.items():
-                before[domain] = contents
-                if not contents:
-                    del before[domain]
+            changed = self._update(events, is_first)
             if self._node != node:
                 LOG.info("Using the Fabric node at %s", node.url)
             self._node = node
-        for domain in changed:
-            self._on_change(domain)
+        for domain, keys in changed.items():
+            self._on_change(domain, keys)
+
+    def _update(self, events: list[dict[str, Any]], is_first: bool) -> dict[str, set[Key]]:
+        """Returns what has changed. The first events of a stream list everything that exists."""
+        latest: dict[tuple[str, Key], Stored | None] = {}
+        if is_first:
+            latest = {(domain, key): None for domain, contents in self._domains.items() for key in contents}
+        for event in events:
+            subject = event.get("object", event)
+            key = Key(subject["kind"], subject["name"])
+            latest[subject["domain"], key] = None if event["type"] == "deleted" else Stored.parse(subject)
+        changed: dict[str, set[Key]] = {}
+        for (domain, key), stored in latest.items():
+            contents = self._domains.setdefault(domain, {})
+            if contents.pop(key, None) != stored:
+                changed.setdefault(domain, set()).add(key)
+            if stored:
+                contents[key] = stored
+            elif not contents:
+                del self._domains[domain]
+        return changed
 
 
 def _has_dead(events: list[dict[str, Any]]) -> bool:

@@ -2,12 +2,14 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 Address = IPv4Address | IPv6Address
 Prefix = IPv4Network | IPv6Network
 
 OVERLAY_TYPES = ("geneve", "vxlan")
+PROVIDER_TYPES = ("flat", "vlan")
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,10 @@ class Settings:
     metadata_url: str | None = field(default=None, repr=False)
     metadata_secret: str = field(default="", repr=False)
     metadata_address: Address | None = None
+    bgp_networks: tuple[str, ...] = ()
+    gateway_zones: Mapping[str, str] = field(default_factory=dict)
+    # Neutron's own option, without the final dot. None for its default, which turns the ports' names off.
+    dns_domain: str | None = None
 
 
 @dataclass(frozen=True)
@@ -39,6 +45,11 @@ class Subnet:
     slaac: bool = False
     dns_servers: list[Address] = field(default_factory=list)
     routes: list[Route] = field(default_factory=list)
+    gateway_is_port: bool = False
+    has_segment: bool = False
+    has_load_balancer: bool = False
+    # False if the outside reaches these addresses elsewhere.
+    is_routable: bool = True
 
 
 @dataclass
@@ -51,21 +62,64 @@ class Network:
     enabled: bool = True
     mtu: int = 1430
     subnets: list[Subnet] = field(default_factory=list)
+    vlan: int | None = None
+    has_instances: bool = False
+    qos_policy_id: str | None = None
+    dns_domain: str = ""
 
     @property
     def is_overlay(self) -> bool:
-        """Other networks exist outside Fabric, which only connects gateways to them."""
         return self.type in OVERLAY_TYPES
 
     @property
+    def is_rendered(self) -> bool:
+        """A provider network without instances only connects gateways, which need no Network."""
+        return self.is_overlay or self.type in PROVIDER_TYPES and self.has_instances
+
+    @property
     def forwards(self) -> bool:
-        return self.is_overlay and self.enabled
+        return self.is_rendered and self.enabled
 
 
 @dataclass(frozen=True)
 class AddressPair:
     mac: str
     prefix: Prefix
+
+
+@dataclass(frozen=True)
+class DhcpOption:
+    name: str
+    value: str
+    version: int = 4
+
+
+@dataclass(frozen=True)
+class Tag:
+    """A subport's place on its trunk."""
+
+    parent_id: str
+    vlan: int
+
+
+@dataclass
+class Trunk:
+    id: str
+    port_id: str
+    status: str = "DOWN"
+
+
+@dataclass(frozen=True)
+class BandwidthLimit:
+    direction: str
+    kbps: int
+    burst_kbits: int = 0
+
+
+@dataclass
+class QosPolicy:
+    limits: list[BandwidthLimit] = field(default_factory=list)
+    dscp: int | None = None
 
 
 @dataclass
@@ -87,6 +141,15 @@ class Port:
     addresses: list[str] = field(default_factory=list)
     pairs: list[AddressPair] = field(default_factory=list)
     group_ids: list[str] = field(default_factory=list)
+    # Nova waits for the port to become ACTIVE before it starts the migration.
+    is_migrating: bool = False
+    updated_at: datetime | None = None
+    dns_name: str = ""
+    dns_domain: str = ""
+    dhcp_options: list[DhcpOption] = field(default_factory=list)
+    # Its own, or else its network's.
+    qos_policy_id: str | None = None
+    tag: Tag | None = None
 
 
 @dataclass
@@ -101,9 +164,11 @@ class RouterPort:
 
 @dataclass
 class GatewayPort(RouterPort):
-    # None unless the external network is flat.
+    # None unless the external network is a provider network.
     physical_network: str | None = None
     next_hops: list[Address] = field(default_factory=list)
+    vlan: int | None = None
+    prefixes: list[Prefix] = field(default_factory=list)
 
 
 @dataclass
@@ -113,6 +178,7 @@ class Router:
     snat: bool = True
     gateway: GatewayPort | None = None
     routes: list[Route] = field(default_factory=list)
+    zones: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -123,6 +189,26 @@ class FloatingIP:
     port_id: str
     fixed_address: Address
     status: str = "DOWN"
+
+
+@dataclass(frozen=True)
+class Forwarding:
+    protocol: str
+    external_ports: range
+    address: Address
+    # One, or as many as the external ports.
+    ports: range
+
+
+@dataclass
+class ForwardingIP:
+    """A floating IP with port forwardings."""
+
+    id: str
+    address: Address
+    router_id: str
+    status: str = "DOWN"
+    forwardings: list[Forwarding] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -151,11 +237,23 @@ class Project:
     floating_ips: list[FloatingIP] = field(default_factory=list)
     # The rules of the security groups that the ports use, by group.
     rules: dict[str, list[Rule]] = field(default_factory=dict)
+    forwarding_ips: list[ForwardingIP] = field(default_factory=list)
+    trunks: list[Trunk] = field(default_factory=list)
+    qos_policies: dict[str, QosPolicy] = field(default_factory=dict)
 
     def connected_ports(self) -> list[Port]:
         """The ports that become endpoints. Leaving out unbound ones lets other ports list their addresses."""
         usable = {network.id for network in self.networks.values() if network.forwards}
-        return [port for port in self.ports if port.host and port.enabled and port.network_id in usable]
+        ports = {port.id: port for port in self.ports if port.host and port.enabled and port.network_id in usable}
+        return [port for port in ports.values() if not port.tag or port.tag.parent_id in ports]
+
+    def provider_ids(self) -> set[str]:
+        return {network.id for network in self.networks.values() if not network.is_overlay}
+
+    def pool_of(self, router: Router) -> list[Address]:
+        """The addresses of the router's floating IPs."""
+        both: list[FloatingIP | ForwardingIP] = [*self.floating_ips, *self.forwarding_ips]
+        return [floating.address for floating in both if floating.router_id == router.id]
 
     def interfaces_of(self, router: Router) -> list[RouterPort]:
         return [port for port in self.interfaces if port.router_id == router.id]

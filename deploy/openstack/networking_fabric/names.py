@@ -34,3 +34,8 @@ def node_name(host: str, settings: Settings) -> str:
 def interface_name(port_id: str) -> str:
     """The name that Nova gives to the port's tap."""
     return f"tap{port_id[:11]}"
+
+
+def provider_name(physical_network: str) -> str:
+    """The key under [providers] in the hosts' fabric-node.toml."""
+    return re.sub(r"[^a-z0-9]+", "-", physical_network.lower())[:63].strip("-")

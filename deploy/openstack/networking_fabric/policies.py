@@ -1,7 +1,7 @@
 """Renders each security group as a label on its ports and allow-only policies, under the domain's default deny."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from itertools import accumulate
@@ -24,20 +24,31 @@ def labels(port: Port) -> dict[str, str]:
     return {_label(group_id): "" for group_id in port.group_ids} if port.port_security else {UNFILTERED: ""}
 
 
-def render(rules: dict[str, list[Rule]], ports: list[Port]) -> Objects:
-    members: dict[str, list[Port]] = {}
-    for port in ports:
-        for group_id in port.group_ids:
-            members.setdefault(group_id, []).append(port)
+def render(rules: dict[str, list[Rule]], ports: list[Port], provider_ids: Collection[str] = ()) -> Objects:
+    members = _members(ports)
     objects: Objects = {}
     for group_id in members:
-        for number, spec in enumerate(_split(_entries(rules.get(group_id, []), members))):
+        entries = _entries(rules.get(group_id, []), members[group_id], members, provider_ids)
+        for number, spec in enumerate(_split(entries)):
             objects[Key("SecurityPolicy", f"{group_id}-{number}")] = {"appliesTo": _selector(_label(group_id)), **spec}
     if not all(port.port_security for port in ports):
         allow = [{"action": "allow"}]
         spec = {"appliesTo": _selector(UNFILTERED), "ingress": allow, "egress": allow}
         objects[Key("SecurityPolicy", UNFILTERED)] = spec
     return objects
+
+
+def listed_groups(rules: dict[str, list[Rule]], ports: list[Port], provider_ids: Collection[str]) -> set[str]:
+    """The groups whose members appear in policies by address."""
+    members, listed = _members(ports), set()
+    for group_id, own in members.items():
+        group_rules = set(rules.get(group_id, []))
+        for rule in group_rules:
+            if (remote := rule.remote_group_id) and (
+                _other_family(rule) not in group_rules or _unlabelled(own, members.get(remote, []), provider_ids)
+            ):
+                listed.add(remote)
+    return listed
 
 
 def excess(objects: Objects) -> list[Key]:
@@ -52,6 +63,20 @@ def unsupported(rule: Rule) -> str | None:
     if rule.low is not None and rule.protocol not in (*PROTOCOLS_WITH_PORTS, ICMP[rule.version]):
         return "a security group rule can match ports only for TCP, UDP and SCTP"
     return None
+
+
+def _members(ports: list[Port]) -> dict[str, list[Port]]:
+    members: dict[str, list[Port]] = {}
+    for port in ports:
+        for group_id in port.group_ids:
+            members.setdefault(group_id, []).append(port)
+    return members
+
+
+def _unlabelled(own: list[Port], remote: list[Port], provider_ids: Collection[str]) -> list[Port]:
+    """The remote ports that are behind the site's router for some own port, so that no selector matches them."""
+    network_ids = {port.network_id for port in own}
+    return [port for port in remote if port.network_id in provider_ids and network_ids != {port.network_id}]
 
 
 def _number(key: Key) -> int:
@@ -71,17 +96,20 @@ def _selector(label: str) -> Spec:
     return {"matchLabels": {label: ""}}
 
 
-def _entries(rules: list[Rule], members: dict[str, list[Port]]) -> Iterator[tuple[str, Spec]]:
+def _entries(
+    rules: list[Rule], own: list[Port], members: dict[str, list[Port]], provider_ids: Collection[str]
+) -> Iterator[tuple[str, Spec]]:
     """Each Fabric rule with its direction."""
     supported = dict.fromkeys(rule for rule in rules if not unsupported(rule))
     for rule in supported:
-        peers: list[Spec]
+        peers: list[Spec] = []
+        listed = members.get(rule.remote_group_id or "", [])
         if rule.remote_group_id and _other_family(rule) in supported:
             # A selector matches both families, so it can only stand for a pair of rules.
             peers = [{"selector": _selector(_label(rule.remote_group_id))}] if rule.version == 4 else []
-        else:
-            cidrs = _cidrs(rule, members)
-            peers = [{"cidrs": cidrs[start : start + CIDRS_PER_RULE]} for start in range(0, len(cidrs), CIDRS_PER_RULE)]
+            listed = _unlabelled(own, listed, provider_ids)
+        cidrs = _cidrs(rule, listed)
+        peers += [{"cidrs": cidrs[start : start + CIDRS_PER_RULE]} for start in range(0, len(cidrs), CIDRS_PER_RULE)]
         side = "from" if rule.direction == "ingress" else "to"
         for peer in peers:
             yield rule.direction, {"action": "allow", side: peer, **_traffic(rule)}
@@ -94,10 +122,9 @@ def _other_family(rule: Rule) -> Rule:
     )
 
 
-def _cidrs(rule: Rule, members: dict[str, list[Port]]) -> list[str]:
+def _cidrs(rule: Rule, ports: list[Port]) -> list[str]:
     prefixes: list[Prefix]
     if rule.remote_group_id:
-        ports = members.get(rule.remote_group_id, [])
         prefixes = [ip_network(address) for port in ports for address in port.addresses]
         # A wider pair, such as 0.0.0.0/0, would admit everyone who has an address in it.
         prefixes += [pair.prefix for port in ports for pair in port.pairs if pair.prefix.num_addresses == 1]

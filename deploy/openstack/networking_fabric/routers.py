@@ -1,7 +1,12 @@
 """Renders routers, their external gateways and their floating IPs."""
 
-from .model import Address, FloatingIP, GatewayPort, Prefix, Project, Route, Router, RouterPort, Settings, Subnet
+import zlib
+
+from . import forwardings
+from .model import Address, GatewayPort, Prefix, Project, Route, Router, RouterPort, Settings, Subnet
 from .names import Key, Objects, Spec
+
+GATEWAY_NODES_MAX = 8
 
 
 def render(project: Project, settings: Settings) -> Objects:
@@ -22,8 +27,12 @@ def render(project: Project, settings: Settings) -> Objects:
             for floating in project.floating_ips
             if floating.router_id == router.id and any(floating.fixed_address in subnet.prefix for subnet in subnets)
         ]
-        if gateway := _gateway(router, subnets, floating_ips, settings):
+        forwarding_ips = [floating for floating in project.forwarding_ips if floating.router_id == router.id]
+        pool = [floating.address for floating in floating_ips] + [floating.address for floating in forwarding_ips]
+        if gateway := _gateway(router, subnets, pool, settings):
             objects[Key("Gateway", router.id)] = gateway
+            for forwarding in forwarding_ips:
+                objects |= forwardings.render(forwarding, subnets)
             for floating in floating_ips:
                 objects[Key("FloatingIP", floating.id)] = {
                     "gateway": router.id,
@@ -34,14 +43,27 @@ def render(project: Project, settings: Settings) -> Objects:
 
 
 def usable_interfaces(router: Router, project: Project) -> list[RouterPort]:
-    ports = project.interfaces_of(router)
+    ports = [port for port in project.interfaces_of(router) if project.networks[port.network_id].is_overlay]
     return [port for port in ports if port.enabled and port.addresses and project.networks[port.network_id].forwards]
 
 
 def routed_prefixes(router: Router, subnets: list[Subnet]) -> list[Prefix]:
     """The subnets that reach the outside untranslated. Neutron never translates IPv6."""
     versions = {address.version for address in _external_addresses(router.gateway)} - ({4} if router.snat else set())
-    return [subnet.prefix for subnet in subnets if subnet.prefix.version in versions]
+    return [subnet.prefix for subnet in subnets if subnet.prefix.version in versions and subnet.is_routable]
+
+
+def gateway_nodes(router_id: str, zones: list[str], settings: Settings) -> list[str]:
+    """The nodes in these zones, or else all. Only the first one varies, because each order needs its own probes."""
+    nodes = [node for node in settings.gateway_nodes if settings.gateway_zones.get(node) in zones]
+    nodes = nodes or list(settings.gateway_nodes)
+    first = zlib.crc32(router_id.encode()) % max(len(nodes), 1)
+    return (nodes[first:] + nodes[:first])[:GATEWAY_NODES_MAX]
+
+
+def external_routes(router: Router) -> list[Route]:
+    prefixes = router.gateway.prefixes if router.gateway else []
+    return [route for route in router.routes if any(route.via in prefix for prefix in prefixes)]
 
 
 def next_hops(routes: list[Route]) -> dict[Prefix, list[Address]]:
@@ -62,26 +84,39 @@ def _external_addresses(port: GatewayPort | None) -> list[Address]:
     return [address for address in port.addresses if address.version in versions] if port else []
 
 
-def _gateway(router: Router, subnets: list[Subnet], floating_ips: list[FloatingIP], settings: Settings) -> Spec | None:
+def _gateway(router: Router, subnets: list[Subnet], pool: list[Address], settings: Settings) -> Spec | None:
     port = router.gateway
-    if not port or not port.enabled or not (interface := settings.external_interfaces.get(port.physical_network or "")):
+    if not port or not port.enabled or not (uplink := _uplink(router, port, settings)):
         return None
     addresses = _external_addresses(port)
     snat = [address for address in addresses if router.snat and address.version == 4]
     routed = routed_prefixes(router, subnets)
-    if not (snat or routed or floating_ips):
+    if not (snat or routed or pool):
         return None
     spec: Spec = {
         "router": router.id,
         "mode": "routed" if routed else "nat",
-        "nodes": list(settings.gateway_nodes),
-        "interface": interface,
-        "nextHops": [str(hop) for hop in port.next_hops],
+        "nodes": gateway_nodes(router.id, router.zones, settings),
+        **uplink,
         "snatAddresses": [str(address) for address in snat],
     }
-    if floating_ips:
-        spec["poolAddresses"] = [str(floating.address) for floating in floating_ips]
+    if pool:
+        spec["poolAddresses"] = [str(address) for address in pool]
     if routed:
         spec["routedPrefixes"] = [str(prefix) for prefix in routed]
+    if routed and "bgp" not in uplink:
         spec["virtualAddresses"] = [str(address) for address in addresses if address not in snat]
+    return spec
+
+
+def _uplink(router: Router, port: GatewayPort, settings: Settings) -> Spec | None:
+    if port.physical_network in settings.bgp_networks:
+        return {"bgp": {}}
+    if not (interface := settings.external_interfaces.get(port.physical_network or "")):
+        return None
+    spec: Spec = {"interface": interface, "nextHops": [str(hop) for hop in port.next_hops]}
+    if port.vlan:
+        spec["vlan"] = port.vlan
+    if routes := next_hops(external_routes(router)):
+        spec["routes"] = [{"prefix": str(prefix), "via": str(hops[0])} for prefix, hops in routes.items()]
     return spec

@@ -1,38 +1,42 @@
-"""The driver's own tables: the projects that have changed, and the lease that elects one worker.
+"""The driver's own tables: the projects and ports that have changed, and the lease.
 
-Both can be lost without harm, so they are created on demand and need no migrations.
+They can be lost without harm, so they are created on demand and need no migrations.
 """
 
-import time
-import uuid
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 from neutron_lib import context as neutron_context
 from neutron_lib.db import api as db_api
-from oslo_db import exception as db_exception
 
+from . import lease
 from .database import Session
 
-LEASE_SECONDS = 10
 CHANGES_PER_READ = 5000
 
-METADATA = sa.MetaData()
-# A row per change, because transactions that updated one row per project would wait for each other.
-CHANGES = sa.Table(
-    "fabric_changes",
-    METADATA,
-    sa.Column("id", sa.BigInteger().with_variant(sa.Integer, "sqlite"), primary_key=True),
-    sa.Column("project_id", sa.String(255), nullable=False),
-)
-LEASE = sa.Table(
-    "fabric_lease",
-    METADATA,
-    sa.Column("id", sa.Integer, primary_key=True, autoincrement=False),
-    # Each renewal writes a new one.
-    sa.Column("token", sa.String(32), nullable=False),
-)
+
+def _log(name: str, *columns: str) -> Any:
+    """A row per change, because transactions that updated one row per project would wait for each other."""
+    key = sa.Column("id", sa.BigInteger().with_variant(sa.Integer, "sqlite"), primary_key=True)
+    return sa.Table(
+        name, sa.MetaData(), key, *(sa.Column(column, sa.String(255), nullable=False) for column in columns)
+    )
+
+
+CHANGES = _log("fabric_changes", "project_id")
+PORT_CHANGES = _log("fabric_port_changes", "project_id", "port_id")
+
+
+class Change(NamedTuple):
+    project_id: str
+    # None if anything may have changed.
+    port_id: str | None = None
+
+
+def engine() -> Any:
+    return db_api.CONTEXT_WRITER.get_engine()
 
 
 @contextmanager
@@ -41,72 +45,30 @@ def reading() -> Iterator[Session]:
         yield session
 
 
-@contextmanager
-def writing() -> Iterator[Session]:
-    """Commits each statement at once, so that a worker that freezes or is cut off holds no lock."""
-    with db_api.CONTEXT_WRITER.get_engine().connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        yield connection
-        connection.commit()
+def writing() -> AbstractContextManager[Session]:
+    return lease.autocommit(engine())
 
 
 def create() -> None:
-    engine = db_api.CONTEXT_WRITER.get_engine()
-    for table in (CHANGES, LEASE):
-        # Another process may create it between the check and the statement.
-        with suppress(sa.exc.OperationalError, db_exception.DBError):
-            table.create(engine, checkfirst=True)
-        table.create(engine, checkfirst=True)
+    for table in (CHANGES, PORT_CHANGES, lease.LEASE):
+        lease.create_table(engine(), table)
 
 
-def mark(session: Session, project_ids: Iterable[str]) -> None:
-    if changes := [{"project_id": project_id} for project_id in set(project_ids)]:
-        session.execute(CHANGES.insert(), changes)
+def mark(session: Session, project_ids: Iterable[str], port_id: str | None = None) -> None:
+    table, port = (PORT_CHANGES, {"port_id": port_id}) if port_id else (CHANGES, {})
+    if changes := [{"project_id": project_id, **port} for project_id in set(project_ids)]:
+        session.execute(table.insert(), changes)
 
 
-def take_changes() -> set[str]:
+def take_changes() -> list[Change]:
+    """Those of whole projects come first, because a port's may depend on them."""
     with reading() as session:
-        changes = session.execute(CHANGES.select().limit(CHANGES_PER_READ)).all()
-    if changes:
-        with writing() as session:
-            # Transactions do not commit in the order of their IDs, so a range would delete changes that were not read.
-            session.execute(CHANGES.delete().where(CHANGES.c.id.in_([change.id for change in changes])))
-    return {change.project_id for change in changes}
-
-
-class Lease:
-    """Taken over when its token has not changed for LEASE_SECONDS, so the servers' clocks need not agree."""
-
-    def __init__(self) -> None:
-        self._own: str | None = None
-        self._seen: str | None = None
-        self._seen_at = 0.0
-        self._held_until = 0.0
-
-    def is_held(self) -> bool:
-        return time.monotonic() < self._held_until
-
-    def renew(self) -> None:
-        """Renews or takes the lease, if that is possible."""
-        with reading() as session:
-            token = session.scalar(sa.select(LEASE.c.token))
-        now = time.monotonic()
-        if token != self._own:
-            self._held_until = 0
-        if token != self._seen:
-            self._seen, self._seen_at = token, now
-        if token is None:
-            with suppress(db_exception.DBDuplicateEntry), writing() as session:
-                session.execute(LEASE.insert().values(id=1, token=""))
-        if not token or token == self._own or now >= self._seen_at + LEASE_SECONDS:
-            new = uuid.uuid4().hex
-            self._own, self._held_until = (new, now + LEASE_SECONDS) if self._swap(token or "", new) else (None, 0)
-
-    def release(self) -> None:
-        self._held_until = 0
-        if self._own:
-            self._swap(self._own, "")
-
-    @staticmethod
-    def _swap(old: str, new: str) -> bool:
-        with writing() as session:
-            return bool(session.execute(LEASE.update().where(LEASE.c.token == old).values(token=new)).rowcount)
+        found = {
+            table: session.execute(table.select().limit(CHANGES_PER_READ)).all() for table in (CHANGES, PORT_CHANGES)
+        }
+    for table, rows in found.items():
+        if rows:
+            with writing() as session:
+                # Transactions do not commit in the order of their IDs, so a range would delete rows that were not read.
+                session.execute(table.delete().where(table.c.id.in_([row.id for row in rows])))
+    return [Change(*row[1:]) for rows in found.values() for row in rows]

@@ -10,6 +10,7 @@ import threading
 from neutron import worker
 
 from . import tables
+from .lease import Lease
 from .reconciler import Reconciler
 
 LOG = logging.getLogger(__name__)
@@ -41,7 +42,7 @@ class FabricWorker(worker.NeutronBaseWorker):
         """No option can change at run time."""
 
     def _run(self) -> None:
-        lease, reconciler = tables.Lease(), None
+        lease, reconciler = Lease(tables.engine()), None
         while not self._stopped.is_set():
             try:
                 lease.renew()

@@ -49,6 +49,7 @@ def project() -> Project:
         "public",
         addresses=[ip_address("203.0.113.10"), ip_address("2001:db8::10")],
         physical_network="public",
+        prefixes=[ip_network("203.0.113.0/24"), ip_network("2001:db8::/64")],
         next_hops=[ip_address("203.0.113.1"), ip_address("2001:db8::1")],
     )
     return Project(

@@ -24,7 +24,7 @@ class Limits(unittest.TestCase):
         self.router = self.project.routers["core"]
 
     def reasons(self, resource_id: str) -> str:
-        found = limits.problems(self.project, SETTINGS, [ip_network("fd99::/16")])
+        found = limits.problems(self.project, SETTINGS, [ip_network("10.99.0.0/16")])
         return "; ".join(problem.reason for problem in found if resource_id in problem.ids)
 
     def check(self, resource: Any, reason: str, blamed: str | None = None, **changes: Any) -> None:
@@ -47,9 +47,8 @@ class Limits(unittest.TestCase):
         self.check(self.lan, "MTU", mtu=1279)
         self.check(self.lan, "MTU", mtu=9151)
         self.check(self.lan, "one segment", segments=2)
-        self.check(self.lan, "type", type="vlan", external=True, physical_network="public")
-        self.check(self.lan, "type", type="flat", physical_network="public")
-        self.check(self.lan, "external_interfaces", type="flat", external=True, physical_network="other")
+        self.check(self.lan, "type", type="gre")
+        self.check(self.lan, "", type="vlan", physical_network="public")
         self.check(self.lan, "", type="flat", external=True, physical_network="public")
 
     def test_subnets(self) -> None:
@@ -71,8 +70,8 @@ class Limits(unittest.TestCase):
         self.check(self.lan, "", "v4", subnets=many[:8])
         self.check(self.lan, "8 subnets", "v4", subnets=many)
         differing = [replace(it, dns_servers=[it.prefix[2]]) for it in many[:2]]
-        self.check(self.lan, "same name servers", "v4", subnets=differing)
-        self.lan.type = "flat"
+        self.check(self.lan, "", "v4", subnets=differing)
+        self.lan.type, self.lan.external = "flat", True
         self.check(v4, "needs a gateway_ip", gateway=None)
 
     def test_ports(self) -> None:
@@ -83,7 +82,7 @@ class Limits(unittest.TestCase):
         self.check(self.port, "reserved", pairs=pairs("fe80::/64"))
         self.check(self.port, "", pairs=pairs("0.0.0.0/0", "10.0.0.0/24", "10.0.0.11"))
         self.check(self.port, "router's address", pairs=pairs("10.0.0.1"))
-        self.check(self.lan, "cannot be bound", PORT_ID, type="flat")
+        self.check(self.lan, "MTU", PORT_ID, type="flat", has_instances=True, mtu=9216)
 
     def test_pair_clashes_only_with_a_bound_port(self) -> None:
         other = example.port("other", "10.0.0.12")
@@ -97,7 +96,7 @@ class Limits(unittest.TestCase):
         inner = self.project.interfaces[0]
         self.check(inner, "same project", router_id="foreign")
         self.check(inner, "one address", addresses=[ip_address("10.0.0.1"), ip_address("10.0.0.2")])
-        self.check(self.lan, "flat network", "inner", type="flat")
+        self.check(self.lan, "provider network", "inner", type="flat")
         self.check(self.project, "one router", "inner", interfaces=[inner, replace(inner, id="x", router_id="second")])
         self.join("twin", "10.0.0.0/25")
         self.assertIn("overlap", self.reasons("twin"))
@@ -110,8 +109,9 @@ class Limits(unittest.TestCase):
         for reason, routes in (
             ("", [route("0.0.0.0/0", "10.0.0.11")]),
             ("connected", [route("10.0.0.0/24", "10.0.0.11")]),
-            ("internal IPv4", [route("10.7.0.0/16", "203.0.113.1")]),
-            ("internal IPv6", [route("fd07::/64", "10.0.0.11")]),
+            ("", [route("10.7.0.0/16", "203.0.113.2")]),
+            ("no other", [route("10.7.0.0/16", via) for via in ("203.0.113.2", "10.0.0.11")]),
+            ("an IPv6 subnet", [route("fd07::/64", "10.0.0.11")]),
             ("8 next hops", [route("10.7.0.0/16", f"10.0.0.{number}") for number in range(2, 11)]),
             ("256 route", [route(f"fd07:{number}::/64", "fd00::11") for number in range(257)]),
         ):
@@ -122,13 +122,14 @@ class Limits(unittest.TestCase):
         self.check(gateway, "type flat", "core", physical_network=None)
         self.check(gateway, "need an IPv4 address", "core", next_hops=[ip_address("2001:db8::1")])
         self.check(self.project, "512 floating", "core", floating_ips=self.project.floating_ips * 513)
-        self.join("twin", "fd00::/65")
+        self.router.snat = False
+        self.join("twin", "10.0.0.0/25")
         self.project.interfaces[-1].router_id = "second"
-        self.project.routers["second"] = second = Router("second", gateway=gateway)
+        self.project.routers["second"] = second = Router("second", snat=False, gateway=gateway)
         self.assertIn("without SNAT", self.reasons("second"))
         self.check(second, "", "core", gateway=None)
-        self.join("taken", "fd99::/64")
-        self.check(second, "fd99::/64 would be routed", "core", gateway=None)
+        self.join("taken", "10.99.0.0/24")
+        self.check(second, "10.99.0.0/24 would be routed", "core", gateway=None)
 
     def test_rule_count(self) -> None:
         prefixes = tuple(ip_network(f"fd00:{number:x}::/64") for number in range(1, 5))

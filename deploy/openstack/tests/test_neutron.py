@@ -14,6 +14,8 @@ STUBS: dict[str, Any] = {
     for name in (
         "neutron",
         "neutron.db",
+        "neutron.objects",
+        "networking_fabric.services",
         "neutron.plugins.ml2",
         "neutron_lib",
         "neutron_lib.api.definitions",
@@ -36,12 +38,13 @@ mechanism = importlib.import_module("networking_fabric.mechanism")
 
 TABLES = """
 CREATE TABLE routers (id, project_id, gw_port_id, admin_state_up, enable_snat);
+CREATE TABLE router_extra_attributes (router_id, availability_zone_hints);
 CREATE TABLE routerroutes (router_id, destination, nexthop);
 CREATE TABLE ports (id, project_id, standard_attr_id, network_id, device_id, device_owner, status, admin_state_up);
 CREATE TABLE networks (id, admin_state_up);
-CREATE TABLE networksegments (network_id, network_type, physical_network);
+CREATE TABLE networksegments (network_id, network_type, physical_network, segmentation_id);
 CREATE TABLE ipallocations (port_id, subnet_id, ip_address);
-CREATE TABLE subnets (id, gateway_ip);
+CREATE TABLE subnets (id, gateway_ip, cidr);
 CREATE TABLE securitygroups (id, stateful);
 CREATE TABLE securitygrouprules (security_group_id, standard_attr_id, remote_address_group_id);
 CREATE TABLE address_associations (address_group_id, address);
@@ -92,4 +95,4 @@ class Mechanism(unittest.TestCase):
             mock.patch.object(mechanism.hooks, "mark") as mark,
         ):
             mechanism.FabricMechanismDriver().update_port_precommit(context)
-        mark.assert_any_call(context.plugin_context, mechanism.hooks.NETWORK, "lan")
+        mark.assert_any_call(context.plugin_context, mechanism.hooks.NETWORK, "lan", None)

@@ -71,7 +71,7 @@ class Render(unittest.TestCase):
             ("Gateway", "core"): {
                 "router": "core",
                 "mode": "routed",
-                "nodes": ["fab1", "fab2"],
+                "nodes": ["fab2", "fab1"],
                 "interface": "ext0",
                 "nextHops": ["203.0.113.1", "2001:db8::1"],
                 "snatAddresses": ["203.0.113.10"],

@@ -22,7 +22,7 @@ class Status(unittest.TestCase):
         self.stored = dict.fromkeys(self.outcome.versions, Stored("v2"))
 
     def updates(self) -> dict[str, str]:
-        return {it.resource.id: it.status for it in status.updates(self.project, self.outcome, self.stored)}
+        return {it.resource.id: it.status for it in status.updates(self.project, self.outcome, self.stored, SETTINGS)}
 
     def test_what_forwards_is_active(self) -> None:
         self.assertEqual(self.updates(), dict.fromkeys([PORT_ID, "inner", "outer", "float"], "ACTIVE"))
@@ -47,6 +47,13 @@ class Status(unittest.TestCase):
     def test_port_waits_until_neutron_has_bound_it(self) -> None:
         self.project.ports[0].is_bound = False
         self.assertNotIn(PORT_ID, self.updates())
+
+    def test_migrating_port_waits_for_its_destination(self) -> None:
+        self.project.ports[0].migration_host, self.project.ports[0].is_migrating = "fab1.example.org", True
+        self.stored[ENDPOINT] = Stored("v2", ready_nodes=("fab3",))
+        self.assertNotIn(PORT_ID, self.updates())
+        self.stored[ENDPOINT] = Stored("v2", ready_nodes=("fab3", "fab1"))
+        self.assertEqual(self.updates()[PORT_ID], "ACTIVE")
 
     def test_missing_endpoint_is_down_and_refused_one_is_an_error(self) -> None:
         self.project.ports[0].status = "ACTIVE"

@@ -51,7 +51,12 @@ EXAMPLES = """
 
 SECRET = "metadata_proxy_shared_secret"
 # Neutron loads only one router plugin.
-ROUTER_PLUGINS = ("router", "ovn-router", "neutron.services.l3_router.l3_router_plugin.L3RouterPlugin")
+ROUTER_PLUGINS = (
+    "router",
+    "ovn-router",
+    "neutron.services.l3_router.l3_router_plugin.L3RouterPlugin",
+    "neutron.services.ovn_l3.plugin.OVNL3RouterPlugin",
+)
 
 
 def configure_server(file: IniFile) -> None:

@@ -20,25 +20,40 @@
   check_mode: false
   changed_when: fabric_neutron_wheel.stdout.split()[0] not in fabric_neutron_installed.stdout
 
-- name: Replace the driver # noqa: no-handler
-  when: fabric_neutron_installed is changed
-  block:
-    - name: Read the wheel
-      ansible.builtin.slurp:
-        src: "{{ fabric_neutron_wheel.stdout.split()[1] }}"
-      delegate_to: "{{ fabric_neutron_anchor }}"
-      register: fabric_neutron_download
+- name: Read the wheel
+  ansible.builtin.slurp:
+    src: "{{ fabric_neutron_wheel.stdout.split()[1] }}"
+  delegate_to: "{{ fabric_neutron_anchor }}"
+  register: fabric_neutron_download
 
-    # Without dependencies, pip replaces nothing that a distribution's packages installed.
-    - name: Install the wheel
-      ansible.builtin.shell:
-        cmd: |
-          set -e
-          umask 022
-          directory=$(mktemp -d --suffix .{{ fabric_neutron_wheel.stdout.split()[0] }})
-          trap 'rm -r "$directory"' EXIT
-          base64 -d >"$directory"/{{ fabric_neutron_download.source | basename | quote }}
-          PIP_BREAK_SYSTEM_PACKAGES=1 {{ fabric_neutron_python | quote }} -m pip install --no-index --no-deps --force-reinstall "$directory"/*
-        stdin: "{{ fabric_neutron_download.content }}"
-      changed_when: true
-      notify: Restart Neutron
+# It runs from the wheel, before anything is installed. After the switch, no finding may stop a certificate's renewal.
+- name: Check that Fabric supports this Neutron
+  ansible.builtin.shell:
+    cmd: |
+      set -e
+      directory=$(mktemp -d)
+      trap 'rm -r "$directory"' EXIT
+      base64 -d >"$directory/driver.whl"
+      ! grep -qx 'mechanism_drivers *= *fabric' {{ fabric_neutron_ml2_conf | quote }} || exit 0
+      printf %s {{ lookup('template', 'options.ini.j2') | quote }} >"$directory/options.ini"
+      PYTHONPATH=$directory/driver.whl {{ fabric_neutron_python | quote }} -W ignore -m networking_fabric check \
+        --config-file {{ fabric_neutron_directory | quote }}/neutron.conf --config-file {{ fabric_neutron_ml2_conf | quote }} \
+        --config-file "$directory/options.ini"
+    stdin: "{{ fabric_neutron_download.content }}"
+  check_mode: false
+  changed_when: false
+
+# Without dependencies, pip replaces nothing that a distribution's packages installed.
+- name: Install the wheel # noqa: no-handler
+  when: fabric_neutron_installed is changed
+  ansible.builtin.shell:
+    cmd: |
+      set -e
+      umask 022
+      directory=$(mktemp -d --suffix .{{ fabric_neutron_wheel.stdout.split()[0] }})
+      trap 'rm -r "$directory"' EXIT
+      base64 -d >"$directory"/{{ fabric_neutron_download.source | basename | quote }}
+      PIP_BREAK_SYSTEM_PACKAGES=1 {{ fabric_neutron_python | quote }} -m pip install --no-index --no-deps --force-reinstall "$directory"/*
+    stdin: "{{ fabric_neutron_download.content }}"
+  changed_when: true
+  notify: Restart Neutron
