@@ -49,7 +49,7 @@ TESTED_ELSEWHERE = {
 REFUSED = {
     "minimum_bandwidth_rules": "direction min_kbps",
     "minimum_packet_rate_rules": "direction min_kpps",
-    "networks": "segments",
+    "networks": "qinq segments vlan_transparent",
 }
 # Neutron, Nova or Designate implements these alone.
 NO_BACKEND = {
@@ -108,3 +108,10 @@ class Attributes(Case):
         self.assertEqual({rule["type"] for rule in offered}, {"bandwidth_limit", "dscp_marking"})
         with self.assertRaisesRegex(Refused, "only one segment"):
             admin().create("network", segments=[{"provider:network_type": "vxlan"}] * 2)
+
+    def test_tags_may_be_declined_but_not_requested(self):
+        for attribute in "vlan_transparent", "qinq":
+            with self.subTest(attribute):
+                admin().delete("network", admin().create("network", **{attribute: False}))
+                with self.assertRaisesRegex(Refused, "Backend does not support"):
+                    admin().create("network", **{attribute: True})

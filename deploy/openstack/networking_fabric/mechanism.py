@@ -20,7 +20,7 @@ from .worker import FabricWorker
 LOG = logging.getLogger(__name__)
 
 # ML2 offers these whatever the driver.
-UNSUPPORTED_EXTENSIONS = {"dhcp_agent_scheduler", "qinq", "vlan-transparent", "security-groups-default-statefulness"}
+UNSUPPORTED_EXTENSIONS = {"dhcp_agent_scheduler", "security-groups-default-statefulness"}
 CHECKED_PORT_FIELDS = (
     "allowed_address_pairs",
     "device_id",
