@@ -129,6 +129,14 @@ fn lost_quorum() -> Result<()> {
         ensure!(three_anchors(lab, first)? == lost);
         let output = recover(first)?;
         has_alarm(lab, second, "cluster-recovered")?;
+        for (host, misleading) in [
+            (second, "mass-death"),
+            (second, "not an anchor"),
+            (first, "not an anchor"),
+        ] {
+            let alarms = lab.json(host, &["status"])?["alarms"].to_string();
+            ensure!(!alarms.contains(misleading), "{host}: {alarms}");
+        }
         is_refused(recover(second), "--token")?;
         lab.apply(second, "{kind: Domain, name: written-meanwhile, spec: {}}")?;
         let token = output

@@ -238,6 +238,8 @@ fn health(state: &State, now: Instant) -> Option<Alarm> {
             "ticks-late",
             format!("this node's timers fired late: it was paused or is short of CPU; {until}"),
         ),
+        // Another alarm has the real cause.
+        UnreliableView::MassDeath { .. } if state.is_removed() || state.superseded().is_some() => return None,
         UnreliableView::MassDeath {
             died,
             live_before: knew,

@@ -76,6 +76,7 @@ impl HandlerSlot {
                     from,
                     "it has not joined the recovered cluster; see `fabricctl status` on that host",
                 ),
+                Err(join::Denied::NoAnchor(_)) => tracing::debug!(%from, "referred a member to the anchors"),
                 Err(denied) => mesh.refuse(Counter::RefusedJoin, from, &denied.to_string()),
             }
         })
