@@ -64,7 +64,7 @@ impl Datapath {
         if edge.local.edge.health != health {
             let mut local = edge.local.clone();
             local.edge.health = health;
-            edge = local.lower().into();
+            edge = local.lower(Some(&edge)).into();
         }
         self.write_edge(domain, &edge).map(drop)
     }
@@ -165,7 +165,8 @@ impl Datapath {
     }
 
     fn write_edge(&mut self, domain: &DomainName, lowered: &Arc<LoweredEdge>) -> Result<usize, Error> {
-        self.edges.domains.insert(domain.clone(), lowered.clone());
+        // Freeing a large edge would delay the write.
+        let _previous = self.edges.domains.insert(domain.clone(), lowered.clone());
         self.edges.shared.set(lowered);
         let written = self.state.maps.write_edge(lowered, &mut self.state.installed);
         self.state.needs_read_back |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));

@@ -85,7 +85,7 @@ impl MapWriter {
             .snapshot(&self.installed)
             .and_then(|before| target.plan(before, self.set_ids.clone()));
         let plan = plan.ok_or_else(|| Error::Whole(wanted.domain.clone()))?;
-        let edge = LocalEdge::new(wanted, &ids, &tunnels).lower();
+        let edge = LocalEdge::new(wanted, &ids, &tunnels).lower(None);
         let operations = self.write(&self.installed.tunnel_additions(&tunnels))?
             + self.maps.write_edge(&edge, &mut self.installed)?
             + self.write(&plan.operations)?

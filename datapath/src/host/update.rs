@@ -130,9 +130,10 @@ impl<D: Access> Update<'_, D> {
             self.turns.end();
             let plan = before.and_then(|before| target.plan(before, set_ids));
             let edge = LocalEdge::new(target.wanted, target.ids, target.tunnels);
-            let edge = lowered
-                .filter(|lowered| lowered.local == edge)
-                .unwrap_or_else(|| edge.lower().into());
+            let edge = match lowered {
+                Some(lowered) if lowered.local == edge => lowered,
+                previous => edge.lower(previous.as_deref()).into(),
+            };
             let installed = self.turns.next().await.state.installed.tables();
             match plan.filter(|plan| !plan.takes_foreign_address(installed)) {
                 None => return Err(needs_whole(target.wanted)),

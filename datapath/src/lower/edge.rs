@@ -44,6 +44,7 @@ pub(crate) struct LoweredEdge {
     pub(crate) local: LocalEdge,
     pub(crate) tables: Tables,
     pub(crate) pools: Pools,
+    pub(super) cache: services::Cache,
 }
 
 impl LocalEdge {
@@ -66,7 +67,8 @@ impl LocalEdge {
         }
     }
 
-    pub(crate) fn lower(self) -> LoweredEdge {
+    /// `previous` only saves work.
+    pub(crate) fn lower(self, previous: Option<&LoweredEdge>) -> LoweredEdge {
         let mut tables = Tables::default();
         for gateway in self.edge.gateways.values() {
             self.gateway(gateway, &mut tables);
@@ -81,11 +83,12 @@ impl LocalEdge {
             }
         }
         self.search_hosts(&mut tables);
-        let pools = services::lower(&self, &mut tables);
+        let (pools, cache) = services::lower(&self, previous, &mut tables);
         LoweredEdge {
             local: self,
             tables,
             pools,
+            cache,
         }
     }
 

@@ -94,7 +94,7 @@ impl SharedEdges {
         } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.local.edge.is_empty()) {
             let mut local = last.local.clone();
             (local.edge.gateways, local.edge.balancers) = Default::default();
-            *last = local.lower().into();
+            *last = local.lower(None).into();
             emptied.insert(domain, Instant::now());
         }
     }

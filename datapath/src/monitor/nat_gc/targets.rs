@@ -44,7 +44,11 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) fn of(LoweredEdge { local, tables, pools }: &LoweredEdge) -> Self {
+    pub(super) fn of(
+        LoweredEdge {
+            local, tables, pools, ..
+        }: &LoweredEdge,
+    ) -> Self {
         let external = local
             .edge
             .balancers
