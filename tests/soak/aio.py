@@ -80,10 +80,11 @@ async def run(namespace, *command, stdin=""):
     return output.decode()
 
 
-async def spawn(namespace, *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT):
+async def spawn(namespace, *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, own_session=False):
     """Starts a process that ends with the test, even if the test is killed."""
     command = ["setpriv", "--pdeathsig", "TERM", *lab.command_in(namespace, *command)]
-    process = await asyncio.create_subprocess_exec(*command, stdin=stdin, stdout=stdout, stderr=stderr, process_group=0)
+    group = dict(start_new_session=True) if own_session else dict(process_group=0)
+    process = await asyncio.create_subprocess_exec(*command, stdin=stdin, stdout=stdout, stderr=stderr, **group)
     children[:] = [child for child in children if child.returncode is None] + [process]
     return process
 

@@ -70,6 +70,7 @@ IN_FLIGHT = Cause(
     "packets in flight",
     {"standby", "not_here", "wrong_vtep", "unknown_vni", "unknown_destination", "unknown_neighbour", "no_translation"},
 )
+VLAN_FRAMES = Cause("frames from the VLAN", {"source_mac", "multicast"})
 ANNOUNCEMENT = Cause("RARP announcement", {"ether_type"})
 LATE_ANSWER = Cause("late answer", {"router_port", "service_refused"})
 LATE_FRAME = Cause("late frame", {"service_refused"})

@@ -131,6 +131,8 @@ class Events:
             self.recorder.allow(causes.PAUSED_GUEST, [guest, *addresses], cutover - MARGIN, known + MARGIN)
             self.recorder.allow(causes.PAUSED_GUEST_TCP, tenant.peers_of(guest), cutover)
             self.recorder.allow(causes.IN_FLIGHT, [guest, gone(tenant.name), NO_DOMAIN], cutover, known)
+        if tenant is self.vlan_tenant:
+            self.recorder.allow(causes.VLAN_FRAMES, [gone(tenant.name)], cutover, known)
         self.recorder.allow(causes.ANNOUNCEMENT, [parent], cutover, limit=1)
 
     async def run_containers(self, tenant, random):

@@ -50,9 +50,10 @@ class Machine:
                 self.processes.append(await aio.spawn(self.name, *command.split(), stdout=log))
         await aio.eventually(f"the servers of {self.name} listen", self.listens)
 
-    def listens(self):
-        ports = [("tcp6", LONG_PORTS[-1]), ("udp6", 53), ("udp6", 69)]
-        return all(f":{port:04X} " in self.read_proc(table) for table, port in ports)
+    async def listens(self):
+        # Reading /proc/net/tcp6 would walk the connections of all namespaces, and block this process for seconds.
+        sockets = await aio.run(self.name, "ss", "-Hnltu6")
+        return all(f":{port} " in sockets for port in (LONG_PORTS[-1], 53, 69))
 
     async def remove(self):
         await aio.stop(self.processes)

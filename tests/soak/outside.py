@@ -50,7 +50,8 @@ async def start_vpn():
         # The control sockets of all namespaces share one directory.
         device = f"soak{os.getpid()}-{number}"
         # It stands in for the kernel's module, which does not wait for the CPU behind the load.
-        await aio.spawn(name, "nice", "-n", -10, "wireguard-go", "-f", device, stdout=DEVNULL)
+        # With autogroups, Linux divides the CPU among sessions first.
+        await aio.spawn(name, "nice", "-n", -10, "wireguard-go", "-f", device, stdout=DEVNULL, own_session=True)
         await aio.eventually("wireguard-go starts", Path(f"/run/wireguard/{device}.sock").exists)
         public = (await aio.run(None, "wg", "pubkey", stdin=peer_key)).strip()
         settings = f"listen-port 51820 private-key /dev/stdin peer {public} endpoint {peer}:51820"
