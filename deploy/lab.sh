@@ -4,7 +4,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,octavia,ovn,demo} \
+for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,nova,image,octavia,ovn,demo} \
     bgp bgp/{config,daemons,demo} kubernetes kubernetes/{chart,config,reference,servers,demo} vlan vlan/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
@@ -19,9 +19,10 @@ usage: lab.sh [--id LAB] COMMAND
                                           --empty: no demo
   vm                                      boot a QEMU guest with DHCP and DNS, and live-migrate it during a download;
                                           uses the lab if it is up, otherwise a temporary one
-  openstack                               boot guests of two OpenStack projects, with metadata and floating IPs;
+  openstack                               boot Nova instances on a provider network and behind Octavia;
                                           uses the lab if it is up, otherwise a temporary one
   openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
+  openstack nova                          add Nova on fab2 and fab3, with the image busybox and the flavor tiny
   openstack octavia                       add Octavia with Fabric's provider, or restart it
   openstack ovn                           restart Neutron with ML2/OVN, until openstack/extra.conf is emptied
   openstack cli ARGUMENT…                 run the openstack client, as admin

@@ -31,6 +31,8 @@ usage: setup.sh [--for GROUP]…
   nics     for tests/nics: the group vm, Wireshark, ethtool
   runtimes for tests/runtimes: containerd; in ~/.cache/fabric/runtimes, netavark and, if micromamba is on the path, Podman 5
   openstack for deploy/lab.sh openstack: the group vm, MariaDB, uWSGI; in ~/.cache/fabric/openstack, Neutron, Octavia, Keystone, Tempest
+  nova     for deploy/lab.sh openstack nova: the groups openstack and libvirt, RabbitMQ without its system service;
+           in ~/.cache/fabric/compute, Nova, Glance and Placement
   kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
            Kubernetes, Helm, CoreDNS and the CNI plugins from conda-forge. Needs micromamba on the path
   package  for deploy/package.sh: cargo-deb
@@ -61,6 +63,7 @@ readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
 readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core bind9-dnsutils openvswitch-common uwsgi-core uwsgi-plugin-python3)
+readonly -a NOVA=(python3-libvirt qemu-utils rabbitmq-server socat dropbear-bin)
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a IMAGE=(busybox-static iptables containernetworking-plugins netbase)
 readonly -a PACKAGE=(dpkg-dev)
@@ -166,7 +169,13 @@ install_python() {
     say "installing $3 in $venv"
     /usr/bin/python3 -m venv --clear "$venv"
     quietly "$log" retry 3 "$venv/bin/pip" install -r "$requirements" || die "the Python packages cannot be installed"
-    cp "$requirements" "$venv/"
+    cp "$requirements" "$venv/requirements.txt"
+}
+
+# PyPI has libvirt's bindings only as source code.
+install_nova() {
+    install_python compute "$here/lab/openstack/compute-requirements.txt" "Nova, Glance and Placement"
+    ln -sf /usr/lib/python3/dist-packages/libvirt*.{py,so} "${XDG_CACHE_HOME:-$HOME/.cache}"/fabric/compute/lib/python3*/site-packages
 }
 
 # Debian 12's Podman and netavark are too old for plugins.
@@ -239,9 +248,10 @@ main() {
                 case $2 in
                     lab | vm | bgp | runtimes | kubernetes | package | image | ansible | bench) groups[$2]=1 ;;
                     libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
+                    nova) groups+=([nova]=1 [openstack]=1 [libvirt]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, kubernetes, package, image, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, image, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -283,6 +293,11 @@ main() {
         mask_units frr frr.service
         mask_units bird2 bird.service
     fi
+    if [[ -n ${groups[nova]:-} ]]; then
+        packages+=("${NOVA[@]}")
+        mask_units rabbitmq-server rabbitmq-server.service
+        mask_units erlang-base epmd.{service,socket}
+    fi
     [[ -z ${groups[vm]:-} ]] || packages+=("${VM[@]}")
     [[ -z ${groups[libvirt]:-} ]] || packages+=("${LIBVIRT[@]}")
     [[ -z ${groups[incus]:-} ]] || packages+=("${DEBIAN_GUESTS[@]}")
@@ -299,6 +314,7 @@ main() {
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
     [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
     [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Octavia, Keystone and Tempest"
+    [[ -z ${groups[nova]:-} ]] || install_nova
     [[ -z ${groups[runtimes]:-} ]] || install_netavark
     [[ -z ${groups[kubernetes]:-} ]] || install_kubernetes
     [[ -z ${groups[vm]:-} ]] || fetch_package_lists

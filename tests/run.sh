@@ -59,7 +59,7 @@ select_stages() {
                 selected+=(release)
             fi
             selected+=("$name")
-            [[ ${#filter[@]} == 0 || -n ${suites[$name]:-} ]] || usage_error "the stage $name takes no filter"
+            [[ ${#filter[@]} == 0 || -n ${suites[$name]:-} || $name == openstack/scenarios ]] || usage_error "the stage $name takes no filter"
         fi
     done
     ((${#selected[@]} + skipped)) || usage_error "this tier has no stage '$1'; see tests/run.sh --list and --long --list"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# OpenStack on a lab: Keystone, Neutron with the driver in deploy/openstack, MariaDB, and a mock of Nova.
+# OpenStack on a lab: Keystone, Neutron with the driver in deploy/openstack, MariaDB, and Nova or a mock of it.
 # They run in the namespace "cloud", which is on the underlay. The physical network "public" leads to the namespace "outside".
 # shellcheck disable=SC2154 # repo is set by lab.sh
 
@@ -9,8 +9,8 @@ lab_openstack() {
     (($# == 0)) || shift
     case $command in
         demo | up) no_more "openstack $command takes no argument" "$@" ;;
-        cli | exec | octavia | ovn | start | stop) [[ -d $cloud ]] || die "lab '$lab_id' has no OpenStack; start it with: $(script) openstack up" ;;
-        *) usage_error "openstack takes up, octavia, ovn, cli, exec, stop, start or nothing, not $command" ;;
+        cli | exec | nova | octavia | ovn | start | stop) [[ -d $cloud ]] || die "lab '$lab_id' has no OpenStack; start it with: $(script) openstack up" ;;
+        *) usage_error "openstack takes up, nova, octavia, ovn, cli, exec, stop, start or nothing, not $command" ;;
     esac
     "openstack_$command" "$@"
 }
@@ -34,7 +34,7 @@ openstack_up() {
     say "starting MariaDB and Keystone"
     start_database
     start_keystone
-    start_nova
+    start_nova_mock
     say "starting Neutron"
     create_neutron_database
     openstack_start --api 2 --workers 1

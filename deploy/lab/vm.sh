@@ -92,16 +92,26 @@ unpack_packages() {
     echo "$1/root"
 }
 
-# vm_image KERNEL-DIRECTORY [FUNCTION]: writes $vm/vmlinuz and $vm/initrd. The function prints what the guest runs after DHCP.
-vm_image() {
-    local root=$vm/root modules module
-    modules=$root/lib/modules/$(ls "$1/lib/modules")
+# vm_root KERNEL-DIRECTORY [MODULE…]: writes $vm/vmlinuz, and BusyBox and the kernel modules to $vm/root.
+vm_root() {
+    local modules module
+    modules=$vm/root/lib/modules/$(ls "$1/lib/modules")
     cp "$1"/boot/vmlinuz-* "$vm/vmlinuz"
-    mkdir -p "$root"/{bin,dev,etc,proc} "$modules"
-    cp /bin/busybox "$root/bin"
-    for module in "${VM_MODULES[@]}"; do
+    mkdir -p "$vm"/root/{bin,dev,etc,proc} "$modules"
+    cp /bin/busybox "$vm/root/bin"
+    for module in "${VM_MODULES[@]}" "${@:2}"; do
         find "$1" -name "$module.ko" -exec cp -t "$modules" {} +
     done
+}
+
+vm_initrd() {
+    (cd "$vm/root" && find . | cpio --quiet -o -H newc) >"$vm/initrd"
+}
+
+# vm_image KERNEL-DIRECTORY: writes $vm/vmlinuz and $vm/initrd.
+vm_image() {
+    local root=$vm/root
+    vm_root "$1"
     install /dev/stdin "$root/lease" <<'SCRIPT'
 #!/bin/busybox sh
 [ "$1" = bound ] || exit 0
@@ -118,8 +128,8 @@ depmod && modprobe -a virtio_pci virtio_net
 ip link set eth0 up
 udhcpc -f -q -T 1 -A 1 -O mtu -s /lease
 SCRIPT
-    "${2:-download_guest_program}" >>"$root/init"
-    (cd "$root" && find . | cpio --quiet -o -H newc) >"$vm/initrd"
+    download_guest_program >>"$root/init"
+    vm_initrd
 }
 
 download_guest_program() {
@@ -164,7 +174,7 @@ vm_attach() {
     fabricctl "$1" endpoint attach lab-vm/guest --interface vm0 "${@:2}" >/dev/null
 }
 
-# vm_qemu HOST [OPTION…]: its monitor reads $vm/HOST.in. $vm_tap and $vm_mac replace the defaults.
+# vm_qemu HOST [OPTION…]: its monitor reads $vm/HOST.in.
 vm_qemu() {
     mkfifo "$vm/$1.in"
     touch "$vm/$1.out"
@@ -172,8 +182,8 @@ vm_qemu() {
         qemu-system-x86_64 -accel tcg -cpu qemu64,+rdrand -m 128 -nodefaults -display none -no-reboot -monitor "pipe:$vm/$1" \
         -kernel "$vm/vmlinuz" -initrd "$vm/initrd" -append "$VM_KERNEL_OPTIONS" \
         -chardev "file,id=console,path=$vm/console,append=on" -serial chardev:console \
-        -netdev "tap,id=net,ifname=${vm_tap:-vm0},script=no,downscript=no" \
-        -device "virtio-net-pci,netdev=net,mac=${vm_mac:-$VM_MAC},romfile=" \
+        -netdev tap,id=net,ifname=vm0,script=no,downscript=no \
+        -device "virtio-net-pci,netdev=net,mac=$VM_MAC,romfile=" \
         "${@:2}" 2>>"$vm/console" &
 }
 

@@ -9,6 +9,8 @@ source "$repo/deploy/lab/state.sh"
 source "$repo/deploy/lab/net.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
+# shellcheck source=deploy/lab/libvirt.sh
+source "$repo/deploy/lab/libvirt.sh"
 
 readonly SECOND_MAC=02:00:00:00:00:11
 lab_id=lab
@@ -21,27 +23,11 @@ prepare() {
     vm=$work vm_image "$kernel"
 }
 
-# Runs in a new mount namespace, which gives libvirtd its own files and hides the machine's cgroups and KVM.
 mount_host() {
-    local disk=$1 fabric=$2 hook=$3 directory
-    for directory in etc var; do
-        mkdir "$disk/$directory" "$disk/$directory.work"
-        mount -t overlay overlay -o "lowerdir=/$directory,upperdir=$disk/$directory,workdir=$disk/$directory.work" "/$directory"
-    done
-    for directory in /etc/libvirt /var/{lib,cache,log}/libvirt; do mount --mkdir -t tmpfs tmpfs "$directory"; done
-    mount --mkdir --bind "$disk/run" /run/libvirt
+    local disk=$1 fabric=$2 hook=$3
+    isolate_libvirt "$disk"
     mount --mkdir --bind "$fabric" /run/fabric
-    umount --lazy /sys
-    mount -t sysfs sysfs /sys
-    mount --mkdir -t tmpfs tmpfs "$disk/dev"
-    cp -a /dev/{null,zero,random,urandom,net,fd} "$disk/dev"
-    mount --bind "$disk/dev" /dev
-    getent passwd libvirt-qemu >/dev/null || useradd --system --user-group libvirt-qemu
     install -D "$hook" /etc/libvirt/hooks/qemu.d/fabric
-    printf '%s\n' "host_uuid = \"$(</proc/sys/kernel/random/uuid)\"" 'auth_unix_rw = "none"' 'auth_unix_ro = "none"' \
-        >/etc/libvirt/libvirtd.conf
-    printf '%s\n' 'user = "root"' 'group = "root"' 'security_driver = "none"' 'dynamic_ownership = 0' 'stdio_handler = "file"' \
-        'cgroup_controllers = []' 'namespaces = []' >/etc/libvirt/qemu.conf
     echo $$ >"$disk/pid"
     exec sleep infinity
 }
@@ -131,7 +117,7 @@ set_up() {
         <<<"{ kind: Endpoint, domain: lab-vm, name: second, spec: { network: lan, mac: '$SECOND_MAC' } }"
     for host in fab1 fab2; do
         mkdir -p "$work/$host/run"
-        in_workload "$host" setsid --fork unshare --mount bash -euc "$(declare -f mount_host); mount_host \"\$@\"" - \
+        in_workload "$host" setsid --fork unshare --mount bash -euc "$(declare -f isolate_libvirt mount_host); mount_host \"\$@\"" - \
             "$work/$host" "$(state)/$host" "$repo/deploy/libvirt/hook.sh"
         within 60 test -s "$work/$host/pid" || die "cannot set up $host"
         start_libvirtd "$host"

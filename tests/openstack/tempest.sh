@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
-# Runs Tempest's network API tests against Neutron with Fabric's driver: tempest.sh [REGEX]. Needs root.
-# They pass even with a driver that does nothing, so the script then checks what Fabric received.
+# Runs Tempest's network tests against Neutron with Fabric's driver: tempest.sh [--scenarios] [REGEX]. Needs root.
+# With FABRIC_LAB=ID it uses that running lab, which must have no project with a network.
+# The API tests pass even with a driver that does nothing, so the script then checks what Fabric received.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=deploy/lab/say.sh
 source "$here/../../deploy/lab/say.sh"
-readonly LAB=t$$-tempest
+readonly LAB=${FABRIC_LAB:-t$$-tempest}
 readonly CLOUD=/run/fabric-lab/$LAB/openstack
 readonly WORK=$CLOUD/tempest
+# Named one by one, so that an upgrade of Tempest adds no test that queries a metadata address or the internet.
+readonly -a SCENARIOS=(tempest.scenario.test_{network_{basic_ops,advanced_server_ops,v6},security_groups_basic_ops}
+    neutron_tempest_plugin.scenario.test_{allowed_address_pairs,basic,connectivity,dhcp,floatingip,internal_dns,ipv6}
+    neutron_tempest_plugin.scenario.{admin.test_floatingip,test_{port_forwardings,ports,portsecurity,qos,security_groups,trunk}})
 
 lab() {
     "$here/../../deploy/lab.sh" --id "$LAB" "$@"
@@ -24,18 +29,21 @@ clean_up() {
     jobs -p | xargs -r kill
     if ((status != 0)) && [[ -n ${FABRIC_KEEP:-} ]]; then
         say "FABRIC_KEEP is set: look at $CLOUD, then run: deploy/lab.sh --id $LAB down"
-    elif [[ -e ${CLOUD%/*} ]]; then
+    elif [[ -e ${CLOUD%/*} && -z ${FABRIC_LAB:-} ]]; then
         lab down
     fi
 }
 
 configure() {
     local public extensions
-    public=$(lab openstack cli network create --external --provider-network-type flat --provider-physical-network public \
-        -f value -c id public)
-    lab openstack cli subnet create --network public --subnet-range 203.0.113.0/24 --no-dhcp public >/dev/null
+    if ! public=$(lab openstack cli network show -f value -c id public 2>/dev/null); then
+        public=$(lab openstack cli network create --external --provider-network-type flat --provider-physical-network public \
+            -f value -c id public)
+        lab openstack cli subnet create --network public --subnet-range 203.0.113.0/24 --no-dhcp \
+            --allocation-pool start=203.0.113.10,end=203.0.113.250 public >/dev/null
+    fi
     extensions=$(lab openstack cli extension list --network -f value -c Alias | paste -sd ,)
-    mkdir "$WORK"
+    mkdir -p "$WORK"
     cat >"$WORK/tempest.conf" <<INI
 [DEFAULT]
 log_file = $WORK/log
@@ -51,7 +59,9 @@ uri_v3 = http://127.0.0.1:5000/v3
 region = lab
 [service_available]
 neutron = true
-$(printf '%s = false\n' nova glance cinder swift horizon)
+nova = $has_nova
+glance = $has_nova
+$(printf '%s = false\n' cinder swift horizon)
 [network]
 public_network_id = $public
 floating_network_name = public
@@ -63,9 +73,33 @@ ipv6_subnet_attributes = true
 INI
 }
 
+configure_scenarios() {
+    local image
+    image=$(lab openstack cli image show -f value -c id busybox)
+    lab openstack exec -- ip link show ext0 &>/dev/null || {
+        lab exec outside -- ip link add cloud up master br0 type veth peer name ext0 netns "$LAB-cloud"
+        lab openstack exec -- ip -batch - <<<$'link set ext0 up\naddress add 203.0.113.2/24 dev ext0'
+    }
+    cat >>"$WORK/tempest.conf" <<INI
+[compute]
+image_ref = $image
+image_ref_alt = $image
+flavor_ref = tiny
+min_compute_nodes = 2
+max_microversion = latest
+[compute-feature-enabled]
+metadata_service = false
+[validation]
+image_ssh_user = root
+image_alt_ssh_user = root
+[neutron_plugin_options]
+dns_domain = cloud.test
+INI
+}
+
 run_tempest() {
-    lab openstack exec -- env -C "$WORK" tempest run --config-file "$WORK/tempest.conf" --concurrency 2 \
-        --regex "^tempest\.api\.network\..*($1)" --exclude-list "$here/tempest-exclusions.txt" | tee "$WORK/output"
+    lab openstack exec -- env -C "$WORK" "$programs/tempest" run --config-file "$WORK/tempest.conf" --concurrency 2 \
+        --regex "^(?=($modules)\.).*($1)" --exclude-list "$here/tempest-exclusions.txt" | tee "$WORK/output"
 }
 
 # Tempest has deleted its projects' resources.
@@ -90,8 +124,18 @@ count() {
 
 need_root "$0"
 trap clean_up EXIT
-lab openstack up
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/fabric
+has_nova=false modules=tempest.api.network programs=$cache/openstack/bin
+if [[ ${1:-} == --scenarios ]]; then
+    has_nova=true modules=$(IFS='|' && echo "${SCENARIOS[*]}") programs=$cache/compute/bin
+    shift
+fi
+[[ -e $CLOUD ]] || lab openstack up
 configure
+if $has_nova; then
+    [[ -e $CLOUD/compute ]] || lab openstack nova
+    configure_scenarios
+fi
 "$here/../../deploy/lab.sh" --id "$LAB" exec fab3 -- fabricctl get all -w -o json >"$WORK/objects" 2>"$WORK/deleted" &
 status=0
 run_tempest "${1:-}" || status=$?

@@ -5,8 +5,8 @@
 # Clippy is a lint too, but reports last.
 readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
 readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic vlan/traffic demo guide console)
-readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,tempest,ansible}
-    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/ansible vlan/demo sites incus)
+readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
+    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/ansible vlan/demo sites incus fuzz)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -67,6 +67,8 @@ run_bgp_demo() { deploy/lab.sh --id "t$$-bgp" bgp; }
 run_bgp_soak() { PYTHONPATH=tests python3 -B -m soak --bgp --seconds 300; }
 run_openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
 run_openstack_driver() { tests/openstack/run.sh; }
+run_openstack_nova() { tests/openstack/run.sh --nova; }
+run_openstack_scenarios() { tests/openstack/tempest.sh --scenarios "${filter[@]}"; }
 run_openstack_tempest() { tests/openstack/tempest.sh; }
 run_openstack_ansible() { tests/ansible/neutron.sh; }
 run_kubernetes_demo() { deploy/lab.sh --id "t$$-kube" kubernetes; }
@@ -77,6 +79,12 @@ run_kubernetes_hosts() { FABRIC_CGROUP2=1 FABRIC_KUBERNETES=hosts tests/kubernet
 run_kubernetes_migration() { FABRIC_KUBERNETES=reference tests/kubernetes/run.sh -p migration.py; }
 run_kubernetes_ansible() { tests/ansible/kubernetes.sh; }
 run_recovery_ansible() { tests/ansible/recovery.sh; }
+
+# The fuzz targets are a workspace of their own, which nothing else compiles.
+run_fuzz() {
+    cp Cargo.lock tests/fuzz/
+    cargo check --manifest-path tests/fuzz/Cargo.toml
+}
 
 run_demo() {
     local id="t$$-demo" status=0

@@ -13,14 +13,15 @@ write_cloud_config() {
     echo "$CLOUD_PASSWORD" >"$cloud/password"
     openssl rand -hex 16 >"$cloud/metadata-secret"
     keystone_conf >"$cloud/keystone.conf"
-    neutron_conf >"$cloud/neutron.conf"
+    neutron_conf "$(nova_mock_section)" >"$cloud/neutron.conf"
     ml2_conf >"$cloud/ml2_conf.ini"
     { echo clouds: && cloud_entry admin; } >"$cloud/clouds.yaml"
     touch "$cloud"/{extra.conf,nova-events}
 }
 
+# database_section DATABASE [SECTION]
 database_section() {
-    printf '[database]\nconnection = mysql+pymysql://root@localhost/%s?unix_socket=%s/mariadb/socket\n' "$1" "$cloud"
+    printf '[%s]\nconnection = mysql+pymysql://root@localhost/%s?unix_socket=%s/mariadb/socket\n' "${2:-database}" "$1" "$cloud"
 }
 
 keystone_conf() {
@@ -39,6 +40,11 @@ password_hash_rounds = 4
 INI
 }
 
+nova_mock_section() {
+    printf '%s\n' '[nova]' 'auth_type = none' "endpoint = http://$(host_address cloud):8775/v2.1"
+}
+
+# neutron_conf NOVA-SECTION
 neutron_conf() {
     cat <<INI
 [DEFAULT]
@@ -52,9 +58,7 @@ rpc_workers = 0
 dhcp_agent_notification = false
 enable_traditional_dhcp = false
 $(database_section neutron)
-[nova]
-auth_type = none
-endpoint = http://$(host_address cloud):8775/v2.1
+$1
 [oslo_concurrency]
 lock_path = $cloud/locks
 $(account_section keystone_authtoken)

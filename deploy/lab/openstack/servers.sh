@@ -10,6 +10,11 @@ start_server() {
     disown
 }
 
+# start_contained NAME COMMAND…: for servers whose children leave the process group. They end with the PID namespace.
+start_contained() {
+    start_server "$1" unshare --pid --kill-child --mount-proc --uts bash -c '"$@"; exit' - "${@:2}"
+}
+
 # stop_server NAME: also kills its worker processes.
 stop_server() {
     local pid
@@ -33,7 +38,7 @@ group_ended() {
 
 # await_server NAME COMMAND…: waits until the command succeeds.
 await_server() {
-    within 180 ready_or_ended "$@" && ! has_ended "$1" && return
+    within 300 ready_or_ended "$@" && ! has_ended "$1" && return
     tail -n 30 "$cloud/$1/log" >&2
     die "$1 did not start; its log is $cloud/$1/log"
 }
@@ -50,9 +55,9 @@ serves() {
     in_workload cloud curl -q -fs --noproxy '*' --max-time 5 "$1"
 }
 
-# start_wsgi NAME PORT PROCESSES [OPTION…]: under uWSGI, as OpenStack recommends.
+# start_wsgi NAME PORT PROCESSES [OPTION…]: under uWSGI, as OpenStack recommends. $wsgi_module replaces the usual module.
 start_wsgi() {
-    start_server "$1" uwsgi-core --plugin python3 --virtualenv "$venv" --module "$1.wsgi.api:application" \
+    start_server "$1" uwsgi-core --plugin python3 --virtualenv "$venv" --module "${wsgi_module:-$1.wsgi.api}:application" \
         --http-socket "127.0.0.1:$2" --add-header 'Connection: close' --buffer-size 65535 \
         --master --processes "$3" --threads 4 --lazy-apps --need-app --procname-prefix-spaced "$1" "${@:4}"
 }
@@ -126,8 +131,8 @@ has_children() {
     pgrep --parent "$(daemon_pid "openstack/$1")"
 }
 
-start_nova() {
-    start_server nova "$venv/bin/python" "$repo/deploy/lab/openstack/nova.py" \
+start_nova_mock() {
+    start_server nova "$venv/bin/python" "$repo/deploy/lab/openstack/nova_mock.py" \
         "$(host_address cloud)" 8775 "$cloud/metadata-secret" "$cloud/nova-events"
     await_server nova vm_listens cloud 8775
 }

@@ -1,4 +1,4 @@
-"""A mock of the two Nova APIs that networking uses: nova.py ADDRESS PORT SECRET-FILE EVENT-FILE.
+"""A mock of the two Nova APIs that networking uses: nova_mock.py ADDRESS PORT SECRET-FILE EVENT-FILE.
 
 GET is the metadata API. Like Nova's, it requires X-Instance-ID-Signature to be the HMAC of X-Instance-ID under the
 shared secret. It returns the identity that it got: the instance ID for `…/instance-id`, otherwise all of it as JSON.
