@@ -64,6 +64,8 @@ class Instance(Case):
             self.session = self.enterContext(paramiko.Transport(connection))
             self.session.connect(username="root", pkey=self.key)
         except (OSError, paramiko.SSHException) as error:
+            # It could connect later, and Dropbear admits only five unauthenticated connections.
+            connection.close()
             return error
         return True
 

@@ -77,7 +77,7 @@ configure_scenarios() {
     local image
     image=$(lab openstack cli image show -f value -c id busybox)
     lab openstack exec -- ip link show ext0 &>/dev/null || {
-        lab exec outside -- ip link add cloud up master br0 type veth peer name ext0 netns "$LAB-cloud"
+        ip -n "$LAB-outside" link add cloud up master br0 type veth peer name ext0 netns "$LAB-cloud"
         lab openstack exec -- ip -batch - <<<$'link set ext0 up\naddress add 203.0.113.2/24 dev ext0'
     }
     cat >>"$WORK/tempest.conf" <<INI
