@@ -13,6 +13,7 @@ from .render import MONITOR_TYPES
 PROTOCOLS = ("TCP", "UDP")
 SECONDS = range(1, 3601)
 PERSISTENCE_SECONDS_MAX = 86_400
+PATH_MAX = 1024
 TIMEOUTS = ("timeout_client_data", "timeout_member_connect", "timeout_member_data", "timeout_tcp_inspect")
 # The values that a field may have, if it is set.
 ALLOWED: dict[str, Container[Any]] = {
@@ -20,6 +21,9 @@ ALLOWED: dict[str, Container[Any]] = {
     "connection_limit": (-1,),
     "lb_algorithm": ("SOURCE_IP_PORT", "SOURCE_IP"),
     "type": tuple(MONITOR_TYPES),
+    "http_method": ("GET",),
+    # Fabric accepts the whole range. 200 is Octavia's default, and what Kubernetes sends.
+    "expected_codes": ("200", "200-399"),
     "delay": SECONDS,
     "timeout": SECONDS,
     "vnic_type": ("normal",),
@@ -32,6 +36,7 @@ UNSUPPORTED = (
     "tls_enabled",
     "backup",
     "monitor_address",
+    "domain_name",
 )
 LIMITS = {"additional_vips": 7, "allowed_cidrs": 256}
 
@@ -80,6 +85,8 @@ def _problems(resource: Any) -> Iterator[str]:
             yield f"{name} cannot be set"
         elif name in LIMITS and len(value) > LIMITS[name]:
             yield f"the limit is {LIMITS[name]} {name}"
+        elif name == "url_path" and not (value.isascii() and value.isprintable() and len(value) <= PATH_MAX):
+            yield f"url_path must have at most {PATH_MAX} ASCII characters"
         elif name == "session_persistence" and value:
             yield from _persistence(value)
         for part in value if isinstance(value, list) else [value]:

@@ -37,6 +37,7 @@ class Monitor(Resource):
     timeout: int
     rise_threshold: int
     fall_threshold: int
+    url_path: str | None = None
 
 
 @dataclass(kw_only=True)

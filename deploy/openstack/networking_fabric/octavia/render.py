@@ -7,7 +7,7 @@ from ..model import Address, Prefix
 from ..names import Key, Objects, Spec
 from .model import Listener, LoadBalancer, Member, Monitor, Pool
 
-MONITOR_TYPES = {"TCP": "tcp", "UDP-CONNECT": "udp"}
+MONITOR_TYPES = {"TCP": "tcp", "UDP-CONNECT": "udp", "HTTP": "http"}
 PERSISTENCE_SECONDS = 360
 # This many IPv6 addresses fit an object.
 MEMBERS_PER_OBJECT = 250
@@ -79,4 +79,5 @@ def _health_check(monitor: Monitor | None, port: int) -> Spec:
         return {}
     times = {"interval": f"{monitor.delay}s", "timeout": f"{monitor.timeout}s"}
     counts = {"rise": monitor.rise_threshold, "fall": monitor.fall_threshold}
-    return {"healthCheck": {"type": MONITOR_TYPES[monitor.type], "port": port, **times, **counts}}
+    path = {"path": monitor.url_path} if monitor.type == "HTTP" else {}
+    return {"healthCheck": {"type": MONITOR_TYPES[monitor.type], "port": port, **times, **counts, **path}}

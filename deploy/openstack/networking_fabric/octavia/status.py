@@ -18,7 +18,6 @@ class Part(NamedTuple):
     resource: Resource
     operating: str
     is_deleted: bool = False
-    has_failed: bool = False
 
 
 def report(balancer: LoadBalancer, subnets: list[Prefix], backends: Backends, has_failed: bool = False) -> Report:
@@ -32,7 +31,7 @@ def report(balancer: LoadBalancer, subnets: list[Prefix], backends: Backends, ha
         elif has_failed and resource is balancer:
             wanted = {"provisioning_status": "ERROR", "operating_status": "ERROR"}
         else:
-            wanted["provisioning_status"] = "ERROR" if part.has_failed else "ACTIVE"
+            wanted["provisioning_status"] = "ACTIVE"
         if not balancer.is_pending:
             del wanted["provisioning_status"]
         if changed := {name: value for name, value in wanted.items() if getattr(resource, name) != value}:
@@ -62,7 +61,7 @@ def _member(member: Member, pool: Pool, is_usable: bool, states: dict[str, str] 
     elif not member.weight:
         operating = "DRAINING"
     elif not is_usable:
-        return Part("members", member, "ERROR", has_failed=True)
+        operating = "ERROR"
     elif not pool.monitor or not pool.monitor.is_wanted:
         operating = "NO_MONITOR"
     elif states is None:
