@@ -73,9 +73,23 @@ ipv6_subnet_attributes = true
 INI
 }
 
+add_host_commands() {
+    # The tests call only `nc -u -w 1 HOST PORT`, with more options if ncat is installed.
+    install -D /dev/stdin "$WORK/bin/nc" <<'SCRIPT'
+#!/bin/bash
+exec socat -t 3 STDIO "UDP4:${*: -2:1}:${*: -1}"
+SCRIPT
+    # After a timeout, even an expected one, they would use sudo to log the state of every namespace on the machine.
+    ln -sf /bin/true "$WORK/bin/sudo"
+}
+
 configure_scenarios() {
-    local image
+    local image subnet
     image=$(lab openstack cli image show -f value -c id busybox)
+    # One test starts an instance on the external network.
+    subnet=$(lab openstack cli subnet list --network public --ip-version 4 -f value -c ID)
+    lab openstack cli subnet set --dhcp "$subnet"
+    add_host_commands
     lab openstack exec -- ip link show ext0 &>/dev/null || {
         ip -n "$LAB-outside" link add cloud up master br0 type veth peer name ext0 netns "$LAB-cloud"
         lab openstack exec -- ip -batch - <<<$'link set ext0 up\naddress add 203.0.113.2/24 dev ext0'
@@ -94,11 +108,18 @@ image_ssh_user = root
 image_alt_ssh_user = root
 [neutron_plugin_options]
 dns_domain = cloud.test
+# The trunk tests need an image with VLANs.
+advanced_image_ref = $image
+advanced_image_flavor_ref = tiny
+advanced_image_ssh_user = root
+# It only selects tests: those for address groups, and none that are specific to OVN.
+firewall_driver = openvswitch
 INI
 }
 
 run_tempest() {
-    lab openstack exec -- env -C "$WORK" "$programs/tempest" run --config-file "$WORK/tempest.conf" --concurrency 2 \
+    lab openstack exec -- env -C "$WORK" PATH="$WORK/bin:$programs:$PATH" LC_ALL=C.UTF-8 \
+        "$programs/tempest" run --config-file "$WORK/tempest.conf" --concurrency 2 \
         --regex "^(?=($modules)\.).*($1)" --exclude-list "$here/tempest-exclusions.txt" | tee "$WORK/output"
 }
 

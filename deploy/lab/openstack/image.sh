@@ -9,6 +9,7 @@ add_image() {
     kernel=$(vm_kernel)
     vm_root "$kernel" rng-core virtio-rng llc stp garp mrp 8021q
     add_guest_files "$vm/root"
+    add_tempest_commands "$vm/root"
     vm_initrd
     # With the signature of a boot sector, the kernel fails Nova's check of disk images.
     dd if=/dev/zero of="$vm/vmlinuz" bs=1 seek=510 count=2 conv=notrunc status=none
@@ -23,12 +24,42 @@ upload_image() {
     openstack_cli image create --public --file "$vm/$1" --disk-format "$2" --container-format "${2/raw/bare}" "${@:3}" -f value -c id "$1"
 }
 
+# copy_program PATH ROOT: with its libraries.
+copy_program() {
+    { echo "$1" && ldd "$1" | grep -o '/[^ ]*'; } | xargs cp -L --parents -t "$2"
+}
+
+# Tempest starts its servers in `sudo sh`, with `nc [-u] -p PORT -lk [-e COMMAND…]`.
+# Debian's BusyBox lacks -u and -k, and its shell prefers its own nc to one in the PATH.
+add_tempest_commands() {
+    copy_program /bin/dash "$1"
+    copy_program /usr/bin/socat "$1"
+    install /dev/stdin "$1/bin/sudo" <<'SCRIPT'
+#!/bin/sh
+[ "$1" = sh ] || exec "$@"
+shift
+exec dash "$@"
+SCRIPT
+    install /dev/stdin "$1/usr/bin/nc" <<'SCRIPT'
+#!/bin/sh
+listen=TCP4-LISTEN reuse=,reuseaddr
+while getopts up:lke option; do
+    case $option in
+        u) listen=UDP4-RECVFROM reuse= ;;
+        p) port=$OPTARG ;;
+    esac
+done
+shift $((OPTIND - 1))
+[ $# = 0 ] && peer=STDIO || peer="SYSTEM:$*; cat >/dev/null"
+exec -a nc /usr/bin/socat -t 5 "$listen:$port,fork$reuse" "$peer"
+SCRIPT
+}
+
 add_guest_files() {
     mkdir -p "$1"/{etc/dropbear,root/.ssh,sbin,sys,tmp,usr/bin,var/run,www}
-    { echo /usr/sbin/dropbear && ldd /usr/sbin/dropbear | grep -o '/[^ ]*'; } | xargs cp -L --parents -t "$1"
+    copy_program /usr/sbin/dropbear "$1"
     dropbearkey -t ecdsa -f "$1/etc/dropbear/dropbear_ecdsa_host_key" &>/dev/null
     echo 'root:*:0:0::/root:/bin/sh' >"$1/etc/passwd"
-    printf '#!/bin/sh\nexec "$@"\n' | install /dev/stdin "$1/bin/sudo"
     install -D /dev/stdin "$1/etc/udhcpc/default.script" <<'SCRIPT'
 #!/bin/sh
 [ "$1" = bound ] || [ "$1" = renew ] || exit 0
