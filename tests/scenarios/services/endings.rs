@@ -21,6 +21,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
         step("connections_to_a_deleted_backend_or_balancer_are_reset", deletions),
         step("a_moved_floating_ip_resets_tcp_and_takes_udp_along", floating),
         step("a_new_gateway_node_finds_backends_that_left_the_pool", search),
+        step("the_former_host_of_a_backend_becomes_a_gateway_node", former_host),
         step("a_migration_resets_the_connections_of_mode_host", migration),
         step(
             "translations_left_by_a_migration_do_not_disturb_later_traffic",
@@ -132,6 +133,30 @@ fn search(world: &World) -> Result<()> {
     silent
         .are_reset()
         .context("connections that only the former gateway node has seen")
+}
+
+fn former_host(world: &World) -> Result<()> {
+    let site = Site::start(world, "former", "vxlan", &["fab3"])?;
+    let other = Site::start(world, "former", "geneve", &["fab3"])?;
+    let (backend, [mut inbound, mut outbound, mut ended]) = (&site.vms[0], <[Connections; 3]>::default());
+    site.tenant
+        .apply(&[site.gateway("mode: nat"), site.balancer(SELECTOR, "")])?;
+    other.tenant.apply(&[other.gateway("mode: nat")])?;
+    inbound.over(&site.inbound(backend, site.public()), 4)?;
+    outbound.over(&site.outbound(backend, site.snat()), 4)?;
+    ended.over(&other.outbound(&other.vms[0], other.snat()), 2)?;
+    backend.relocate("fab3", "fab2")?;
+    // The reset shows that fab3 has garbage-collected its NAT entries since the move.
+    other.ctl("fab3", "delete gateway out")?;
+    ended.are_reset()?;
+    // The backend's host reports its connections to a new gateway node within a second, which could hide this.
+    ensure!(
+        !world.map_has("fab3", "STATION_CHOICES", site.public()[1])?,
+        "fab3 is set to reset the clients"
+    );
+    site.tenant.apply(&[site.gateway_on("fab3", "mode: nat")])?;
+    site.active("fab3", true)?;
+    inbound.exchange().and(outbound.exchange()).map(drop)
 }
 
 fn migration(world: &World) -> Result<()> {

@@ -86,9 +86,13 @@ impl<'a> Site<'a> {
 
     /// The gateway `out` on fab1 and fab2.
     pub(super) fn gateway(&self, extra: &str) -> Object {
+        self.gateway_on("fab1, fab2", extra)
+    }
+
+    pub(super) fn gateway_on(&self, nodes: &str, extra: &str) -> Object {
         let ([ipv4, ipv6], hops, snat) = (external(self.range + 4), items(NEXT_HOP), items(self.snat()));
         let spec = format!(
-            "router: core, nodes: [fab1, fab2], interface: ext0, nextHops: [{hops}], snatAddresses: [{snat}],
+            "router: core, nodes: [{nodes}], interface: ext0, nextHops: [{hops}], snatAddresses: [{snat}],
              addressPool: [{ipv4}/30, '{ipv6}/126'], {extra}"
         );
         object("Gateway", "out", &spec)

@@ -182,7 +182,8 @@ impl<'a> Sweep<'a> {
         if mark_dead(map, key, entry)? {
             self.leftovers.tickles = true;
             const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
-            if entry.flags & FROM_OUTSIDE == FROM_OUTSIDE {
+            // Another host does not see whether its last endpoint has migrated, and may become a gateway node later.
+            if entry.flags & FROM_OUTSIDE == FROM_OUTSIDE && targets[1].is_gateway_node(key.destination) {
                 self.reset_client(key)?;
             }
             return Ok(());

@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External};
+use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, Gateway};
 use datapath_common::nat::{
     NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
     TRANSLATION_TFTP, Translation,
 };
-use datapath_common::{Address, ConnectionKey, StationKey};
+use datapath_common::{Address, ConnectionKey, HERE, StationKey};
 
 use super::{TCP, zone_of};
 use crate::lower::edge::{LocalEdge, LoweredEdge, Pools, station_key};
@@ -169,7 +169,16 @@ impl Targets {
 
     /// The uplink of an external address.
     pub(super) fn uplink(&self, external: Address) -> Option<u64> {
-        Some(self.tables.gateways.get(&self.external(external)?.vni)?.uplink)
+        Some(self.gateway(external)?.uplink)
+    }
+
+    pub(super) fn is_gateway_node(&self, external: Address) -> bool {
+        self.gateway(external)
+            .is_some_and(|gateway| gateway.nodes.contains(&HERE))
+    }
+
+    fn gateway(&self, external: Address) -> Option<&Gateway> {
+        self.tables.gateways.get(&self.external(external)?.vni)
     }
 
     fn external(&self, external: Address) -> Option<&External> {
