@@ -130,6 +130,8 @@ fn rotation(lab: &Lab) -> Result<()> {
     ctl(lab, "ca rotate --finish")?;
     eventually("only the new identity works", || {
         ensure!(works(&old).is_err());
+        let listed = ctl(lab, "user list")?;
+        ensure!(listed.matches("driver").count() == 1, "{listed}");
         works(&new).map(drop)
     })
 }

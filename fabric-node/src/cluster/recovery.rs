@@ -53,12 +53,15 @@ pub(crate) async fn recover(local: &Arc<LocalEndpoints>, request: Recover) -> Re
         Ok(uses @ 1..) if request.confirm => membership.create_token(uses, TOKEN_LIFETIME).await.ok(),
         _ => None,
     };
+    let unexpired = users::latest(views)
+        .into_values()
+        .filter(|user| user.not_after >= crate::wallclock::since_epoch());
     let sorted = |names: Vec<String>| Vec::from_iter(BTreeSet::from_iter(names));
     Ok(Recovered {
         dry_run: !request.confirm,
         removed: sorted(node_names(&Vec::from_iter(plan.lost), &names)),
         survivors: sorted(node_names(&Vec::from_iter(plan.survivors), &names)),
-        users: sorted(users::list(views).into_iter().map(|user| user.name).collect()),
+        users: sorted(unexpired.map(|user| user.name.to_string()).collect()),
         token,
     })
 }

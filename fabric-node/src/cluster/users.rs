@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId, Scope};
-use membership::pki::{PkiError, Role, User, to_pem};
+use membership::pki::{PkiError, Role, Roots, User, to_pem};
 use membership::record::{BATCH_RECORDS_MAX, Body, Key};
 use membership::replica::Replica;
 use membership::service::{IntentWrite, UserError};
@@ -158,10 +158,17 @@ fn role(request: &UserRequest, previous: Option<&User>) -> Result<Option<Role>, 
     }
 }
 
+/// The certificates that the API accepts.
 pub(crate) fn list(view_reader: &ViewReader) -> Vec<UserInfo> {
-    let valid = records(view_reader)
-        .into_iter()
-        .filter(|(_, it)| it.not_after >= wallclock::since_epoch());
+    let cluster = view_reader.membership.cluster();
+    let roots = Roots::new(cluster.id, &cluster.roots).ok();
+    let is_accepted = |key: &Key| {
+        let certificate = certificate(view_reader, key).unwrap_or_default();
+        roots
+            .as_ref()
+            .is_some_and(|roots| roots.check_user(&certificate, wallclock::since_epoch()).is_ok())
+    };
+    let valid = records(view_reader).into_iter().filter(|(key, _)| is_accepted(key));
     let mut users = Vec::from_iter(valid.map(|(_, it)| {
         let (role, domains) = UserRole::of(it.role.as_ref());
         UserInfo {
@@ -266,10 +273,14 @@ fn records(view_reader: &ViewReader) -> Vec<(Key, User)> {
 fn last_certificate(view_reader: &ViewReader, name: &Label) -> Option<Bytes> {
     let latest = records(view_reader).into_iter().rfind(|(_, it)| it.name == *name);
     let key = latest.map_or_else(|| Key::new(REVOKED, name.as_str()), |(key, _)| key);
+    certificate(view_reader, &key)
+}
+
+fn certificate(view_reader: &ViewReader, key: &Key) -> Option<Bytes> {
     view_reader.membership.read(|replica| {
         Some(
             replica
-                .intent(&Scope::System, &key)?
+                .intent(&Scope::System, key)?
                 .visible()
                 .body
                 .as_ref()?
