@@ -198,10 +198,9 @@ fn removals<'a, K: Ord + Copy, V>(
     wanted: &'a BTreeMap<K, V>,
     apart: impl Fn(&K, &V, &V) -> bool + 'a,
 ) -> impl Iterator<Item = K> + 'a {
-    installed
-        .iter()
-        .filter(move |(key, old)| wanted.get(key).is_none_or(|new| apart(key, old, new)))
-        .map(|(key, _)| *key)
+    left_join(installed, wanted)
+        .filter(move |(key, old, new)| new.is_none_or(|new| apart(key, old, new)))
+        .map(|(key, ..)| *key)
 }
 
 /// The entries to write: those that are new or changed, and those that were removed because of `apart`.
@@ -210,8 +209,23 @@ fn writes<'a, K: Ord + Copy, V: Copy + PartialEq>(
     wanted: &'a BTreeMap<K, V>,
     apart: impl Fn(&K, &V, &V) -> bool + 'a,
 ) -> impl Iterator<Item = (K, V)> + 'a {
-    wanted
-        .iter()
-        .filter(move |(key, new)| installed.get(key).is_none_or(|old| old != *new || apart(key, old, new)))
-        .map(|(key, new)| (*key, *new))
+    left_join(wanted, installed)
+        .filter(move |(key, new, old)| old.is_none_or(|old| old != *new || apart(key, old, new)))
+        .map(|(key, new, _)| (*key, *new))
+}
+
+/// Each entry of `left` with its key's value in `right`. It walks both maps once.
+fn left_join<'a, K: Ord, V>(
+    left: &'a BTreeMap<K, V>,
+    right: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (&'a K, &'a V, Option<&'a V>)> {
+    let mut right = right.iter().peekable();
+    left.iter().map(move |(key, value)| {
+        while right.next_if(|(other, _)| *other < key).is_some() {}
+        (
+            key,
+            value,
+            right.next_if(|(other, _)| *other == key).map(|(_, other)| other),
+        )
+    })
 }

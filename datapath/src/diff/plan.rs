@@ -88,6 +88,7 @@ impl Target<'_> {
             None => Extent::Whole(identities),
         };
         let inputs = Inputs {
+            edge: &self.change.map_or(self.wanted, |change| &change.forwarding).edge,
             ids: self.ids,
             interfaces: self.interfaces,
             tunnels: self.tunnels,
@@ -165,13 +166,13 @@ pub(crate) fn local_stations(wanted: &Forwarding) -> Stations {
 }
 
 /// Applies a change to the `local` FDB entries, and returns the desired state with only the ports and FDB entries that must
-/// be lowered. `is_kept` tells whether a port and its interface are as in the last update.
+/// be lowered, and no edge. `is_kept` tells whether a port and its interface are as in the last update.
 pub(crate) fn affected_part(
     change: &Change,
     local: &mut Stations,
     is_kept: impl Fn(&EndpointName) -> bool,
 ) -> Forwarding {
-    let mut part = change.forwarding.without_endpoints();
+    let mut part = change.forwarding.without_endpoints_and_edge();
     let mut affected = change.endpoints.clone();
     for (key, station) in &change.stations {
         affected.extend(

@@ -9,6 +9,7 @@ use datapath_common::nat::HOST_DOMAIN;
 use datapath_common::{RouteKey, slot};
 use overlay::fact::HOST_INTERFACE;
 use overlay::forwarding::backends::Health;
+use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 use tracing::warn;
 
@@ -63,10 +64,16 @@ impl Datapath {
         }
         if edge.local.edge.health != health {
             let mut local = edge.local.clone();
-            local.edge.health = health;
+            Arc::make_mut(&mut local.edge).health = health;
             edge = local.lower(Some(&edge)).into();
         }
         self.write_edge(domain, &edge).map(drop)
+    }
+
+    /// A domain's programmed edge, unless it is empty.
+    #[must_use]
+    pub fn edge(&self, domain: &DomainName) -> Option<Arc<Edge>> {
+        Some(self.edges.domains.get(domain)?.local.edge.clone())
     }
 
     /// Replaces the live state of all gateways.

@@ -58,6 +58,9 @@ pub(super) async fn update(
         .set_up(&mut update.turns, change.is_none_or(requests_check))
         .await?;
     let tunnels = update.add_tunnels(wanted, ids.domain).await?;
+    // It comes first, so that a change of backends does not wait for the planning.
+    let edge = update.lower_edge(wanted, &ids, &tunnels).await;
+    update.write_edge(wanted, &edge).await?;
     update.turns.end();
     let part = change.map(|change| plan::affected_part(change, &mut local, |endpoint| ports.is_kept(endpoint)));
     let whole = Target {
@@ -67,13 +70,12 @@ pub(super) async fn update(
         interfaces: &ports.interfaces,
         tunnels: &tunnels,
     };
-    let (mut plan, edge) = update
+    let mut plan = update
         .plan(Target {
             wanted: part.as_ref().unwrap_or(wanted),
             ..whole
         })
         .await?;
-    update.write_edge(wanted, &edge).await?;
     update.write_tables(whole, &mut plan).await?;
     update.clean_up(whole, &plan, &ports, local).await?;
     ports.await_carriers(&mut update.turns).await;
@@ -117,7 +119,17 @@ impl<D: Access> Update<'_, D> {
         Ok(tunnels)
     }
 
-    async fn plan(&mut self, target: Target<'_>) -> Result<(Plan, Arc<LoweredEdge>), Error> {
+    async fn lower_edge(&mut self, wanted: &Forwarding, ids: &DomainIds, tunnels: &Tunnels) -> Arc<LoweredEdge> {
+        let previous = self.turns.current().await.edges.domains.get(&wanted.domain).cloned();
+        self.turns.end();
+        let edge = LocalEdge::new(wanted, ids, tunnels);
+        match previous {
+            Some(previous) if previous.local == edge => previous,
+            previous => edge.lower(previous.as_deref()).into(),
+        }
+    }
+
+    async fn plan(&mut self, target: Target<'_>) -> Result<Plan, Error> {
         loop {
             let datapath = self.turns.current().await;
             // The sets that another update is writing would look like orphans.
@@ -126,19 +138,13 @@ impl<D: Access> Update<'_, D> {
             }
             let before = target.snapshot(&datapath.state.installed);
             let set_ids = datapath.state.set_ids.clone();
-            let lowered = datapath.edges.domains.get(&target.wanted.domain).cloned();
             self.turns.end();
             let plan = before.and_then(|before| target.plan(before, set_ids));
-            let edge = LocalEdge::new(target.wanted, target.ids, target.tunnels);
-            let edge = match lowered {
-                Some(lowered) if lowered.local == edge => lowered,
-                previous => edge.lower(previous.as_deref()).into(),
-            };
             let installed = self.turns.next().await.state.installed.tables();
             match plan.filter(|plan| !plan.takes_foreign_address(installed)) {
                 None => return Err(needs_whole(target.wanted)),
                 Some(plan) if plan.reuses_set_id(installed) => {}
-                Some(plan) => return Ok((plan, edge)),
+                Some(plan) => return Ok(plan),
             }
         }
     }

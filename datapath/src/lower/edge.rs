@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use datapath_common::bgp::BGP_UPLINK;
 use datapath_common::gateway::{self as map, External};
@@ -27,7 +28,7 @@ pub(crate) type Pools = BTreeMap<u64, Vec<maglev::Member>>;
 /// change can be applied without lowering the rest of the domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalEdge {
-    pub(crate) edge: Edge,
+    pub(crate) edge: Arc<Edge>,
     pub(crate) ids: DomainIds,
     peers: BTreeMap<NodeId, u32>,
     /// VNI and router MAC.
@@ -60,7 +61,7 @@ impl LocalEdge {
         Self {
             zones: zoned.map(|(name, it)| (name.clone(), it.conntrack_zone)).collect(),
             routers: wanted.routers.values().filter(has_next_hops).cloned().collect(),
-            edge: wanted.edge.clone(),
+            edge: Arc::new(wanted.edge.clone()),
             ids: numbers.clone(),
             peers: tunnels.hosts.clone(),
             segments: segments.collect(),

@@ -61,7 +61,7 @@ pub(super) fn lower(wanted: &Forwarding, inputs: &Inputs<'_>, tables: &mut Table
     }
     routers(wanted, tables);
     external_prefixes(wanted, tables);
-    for frontend in wanted.edge.frontends() {
+    for frontend in inputs.edge.frontends() {
         if let Some(segment) = frontend
             .network
             .as_ref()

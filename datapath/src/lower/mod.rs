@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use datapath_common as map;
+use overlay::forwarding::edge::Edge;
 use overlay::forwarding::{FdbEntry, Forwarding, Segment};
 use overlay::name::{EndpointName, NetworkName};
 use overlay::object::domain::{Encapsulation, Encryption};
@@ -62,6 +63,8 @@ pub(crate) type Interfaces = BTreeMap<EndpointName, Interface>;
 /// The host's current state, as input for lowering a domain.
 #[derive(Debug)]
 pub(crate) struct Inputs<'a> {
+    /// The desired state of an incremental update lacks it.
+    pub(crate) edge: &'a Edge,
     pub(crate) ids: &'a DomainIds,
     pub(crate) interfaces: &'a Interfaces,
     pub(crate) tunnels: &'a Tunnels,
@@ -88,6 +91,7 @@ pub(crate) fn lower(wanted: &Forwarding, extent: Extent<'_>, mut inputs: Inputs<
     let routers = routes::lower(wanted, &mut inputs, &mut tables);
     for (network, segment) in &wanted.networks {
         let mut value = lower_segment(wanted, network, segment, inputs.ids.domain, &routers);
+        value.flags |= flag(!inputs.edge.is_empty(), map::SEGMENT_NAT);
         (value.flood, value.flood_targets) = floods::lower(wanted, segment, &mut inputs, &mut tables);
         tables.segments.insert(segment.vni.get(), value);
     }
@@ -118,7 +122,6 @@ fn lower_segment(
         flags: encapsulation
             | flag(!wanted.encryption.is_none(), map::SEGMENT_ENCRYPTED)
             | flag(wanted.encryption == Encryption::Required, map::SEGMENT_ENCRYPTED_ONLY)
-            | flag(!wanted.edge.is_empty(), map::SEGMENT_NAT)
             | flag(segment.flood, map::SEGMENT_FLOOD)
             | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)
             | flag(segment.services.dns.is_some(), map::SEGMENT_DNS)

@@ -212,6 +212,7 @@ pub(crate) fn tunnels() -> Tunnels {
 
 pub(crate) fn lowered(wanted: &Forwarding, interfaces: &Interfaces, tunnels: &Tunnels, installed: &Tables) -> Tables {
     let inputs = Inputs {
+        edge: &wanted.edge,
         ids: &numbers(),
         interfaces,
         tunnels,

@@ -87,6 +87,8 @@ pub struct Cluster {
     slice_owners: BTreeMap<Name, Name>,
     /// The external addresses of the Services of type LoadBalancer.
     pub(crate) assigned: BTreeMap<Name, Vec<IpAddr>>,
+    /// Only pods and slices have changed since the addresses were assigned.
+    pub(crate) is_pool_assigned: bool,
     /// The `externalIPs` that are served.
     pub(crate) external_ips: BTreeMap<Name, Vec<IpAddr>>,
     pub(crate) domain: Domain,
@@ -128,6 +130,7 @@ impl Cluster {
     }
 
     pub fn apply(&mut self, change: Change) {
+        self.is_pool_assigned &= matches!(change, Change::Pod(_) | Change::Slice(_));
         match change {
             Change::Namespace(it) => {
                 let (name, labels) = (it.object.name_any(), it.current().map(|it| it.labels().clone()));
@@ -163,6 +166,7 @@ impl Cluster {
     }
 
     pub(crate) fn outdate_all(&mut self) {
+        self.is_pool_assigned = false;
         self.outdated.extend([Source::Isolated, Source::Default]);
         self.outdated.extend(self.nodes.keys().cloned().map(Source::Node));
         self.outdated.extend(self.pods.keys().cloned().map(Source::Pod));

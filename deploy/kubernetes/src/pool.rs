@@ -131,6 +131,9 @@ impl<'a> Usage<'a> {
 /// Updates the assignments, and outdates the Services that this changes. The status is the only lasting record, so a
 /// Service keeps its address before others get those that they name. The remaining Services get unused addresses.
 pub fn assign(cluster: &mut Cluster) {
+    if std::mem::replace(&mut cluster.is_pool_assigned, true) {
+        return;
+    }
     let (pool, services) = (cluster.domain.pool(), external_services(cluster));
     let mut requests = requests(cluster, &services);
     let mut usage = Usage {

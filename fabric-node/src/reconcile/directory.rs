@@ -120,17 +120,17 @@ impl Directory {
     }
 
     /// Records what the datapath has applied. `id` finds an endpoint's programmed port.
-    pub(crate) fn update(&self, name: &DomainName, update: &Update, id: impl Fn(&EndpointName) -> Option<PortId>) {
+    pub(crate) fn update(
+        &self,
+        name: &DomainName,
+        update: &Update,
+        edge: Arc<Edge>,
+        id: impl Fn(&EndpointName) -> Option<PortId>,
+    ) {
         let whole = match update {
             Update::Replace(forwarding) => Some(Domain::new(forwarding)),
             Update::Change(_) | Update::Remove => None,
         };
-        let edge = Arc::new(
-            update
-                .forwarding()
-                .map(|forwarding| forwarding.edge.clone())
-                .unwrap_or_default(),
-        );
         // It is dropped after the lock is released.
         let mut previous;
         let mut content = self.0.write();
@@ -178,7 +178,9 @@ impl Directory {
     }
 
     pub(super) fn set_health(&self, domain: &DomainName, health: Health) {
-        if let Some(domain) = self.0.write().domains.get_mut(domain) {
+        if let Some(domain) = self.0.write().domains.get_mut(domain)
+            && domain.edge.health != health
+        {
             Arc::make_mut(&mut domain.edge).health = health;
         }
     }

@@ -207,14 +207,14 @@ impl Pass<'_> {
     async fn publish(&mut self, update: &Update, ports: &Ports) {
         let Self { host, domain, .. } = *self;
         let datapath = host.datapath.lock().await;
-        let domain_ids = datapath.domain_ids(domain);
+        let (domain_ids, edge) = (datapath.domain_ids(domain), datapath.edge(domain).unwrap_or_default());
         let port_ids = BTreeMap::from_iter(ports.iter().filter_map(|(endpoint, port)| match port {
             PortState::Programmed { ifindex, .. } => Some((endpoint, datapath.port_id(*ifindex)?)),
             PortState::Waiting(_) => None,
         }));
         drop(datapath);
         host.directory
-            .update(domain, update, |endpoint| port_ids.get(endpoint).copied());
+            .update(domain, update, edge, |endpoint| port_ids.get(endpoint).copied());
         self.state
             .announcer
             .announce_changes(update, &host.directory, &host.sender);

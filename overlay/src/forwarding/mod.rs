@@ -85,6 +85,15 @@ impl Forwarding {
     #[must_use]
     pub fn without_endpoints(&self) -> Self {
         Self {
+            edge: self.edge.clone(),
+            ..self.without_endpoints_and_edge()
+        }
+    }
+
+    /// Like [`Self::without_endpoints`], but with an empty edge.
+    #[must_use]
+    pub fn without_endpoints_and_edge(&self) -> Self {
+        Self {
             ports: BTreeMap::new(),
             stations: BTreeMap::new(),
             conditions: BTreeMap::new(),
@@ -100,7 +109,7 @@ impl Forwarding {
             routers: self.routers.clone(),
             rules: self.rules.clone(),
             hosts: self.hosts.clone(),
-            edge: self.edge.clone(),
+            edge: Default::default(),
             chains: self.chains.clone(),
         }
     }

@@ -1,5 +1,6 @@
 //! Writes a domain's gateways and load balancers.
 
+use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
@@ -56,7 +57,7 @@ impl Maps {
         if edge.tables == own {
             return Ok(0);
         }
-        let (mut wanted, mut pools) = (edge.tables.clone(), edge.pools.clone());
+        let (mut wanted, mut pools) = (Cow::Borrowed(&edge.tables), Cow::Borrowed(&edge.pools));
         let mut present = installed.tables().pools();
         let pools_fit = self.restrict_pools(present.len(), &own, &mut wanted, &mut pools);
         let mut operations = diff(&own, &wanted, [edge.local.ids.domain]);
@@ -95,7 +96,13 @@ impl Maps {
     }
 
     /// Leaves out the new pools that exceed the domain's share, and their services. All domains have `total` pools.
-    fn restrict_pools(&self, total: usize, own: &Tables, wanted: &mut Tables, pools: &mut Pools) -> Result<(), Error> {
+    fn restrict_pools(
+        &self,
+        total: usize,
+        own: &Tables,
+        wanted: &mut Cow<'_, Tables>,
+        pools: &mut Cow<'_, Pools>,
+    ) -> Result<(), Error> {
         let (held, capacity) = (own.pools(), self.pool_capacity());
         let excess = pools
             .len()
@@ -104,8 +111,8 @@ impl Maps {
             return Ok(());
         }
         let refused = BTreeSet::from_iter(pools.keys().copied().filter(|it| !held.contains(it)).take(excess));
-        pools.retain(|id, _| !refused.contains(id));
-        wanted.services.retain(|_, it| !refused.contains(&it.pool));
+        pools.to_mut().retain(|id, _| !refused.contains(id));
+        wanted.to_mut().services.retain(|_, it| !refused.contains(&it.pool));
         Err(Error::Full { table: "POOLS" })
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn changed_balancers<'a>(old: &'a LocalEdge, new: &'a LocalEdge) -> O
     if old.ids.domain != new.ids.domain || old.segments != new.segments {
         return None;
     }
-    let (old, new) = (&old.edge, &new.edge);
+    let (old, new) = (&*old.edge, &*new.edge);
     if old.health.unreachable != new.health.unreachable
         || hosts(old).ne(hosts(new))
         || external_backends(old) != external_backends(new)

@@ -85,7 +85,7 @@ proptest! {
         let mut lowered = local_edge().lower(None);
         for (kind, number, choices) in edits {
             let mut local = lowered.local.clone();
-            edit(&mut local.edge, kind, number, choices);
+            edit(Arc::make_mut(&mut local.edge), kind, number, choices);
             let whole = local.clone().lower(None);
             lowered = local.lower(Some(&lowered));
             prop_assert_eq!((&lowered.tables, &lowered.pools), (&whole.tables, &whole.pools));
@@ -96,10 +96,14 @@ proptest! {
 #[test]
 fn a_backend_that_leaves_affects_only_its_load_balancer() {
     let mut local = local_edge();
-    local.edge.balancers = [(label("lb0"), balancer(0, 0)), (label("lb1"), balancer(1, 0))].into();
-    local.edge.members.insert(label("end1"), member(1, 0b10_0011));
+    Arc::make_mut(&mut local.edge).balancers = [(label("lb0"), balancer(0, 0)), (label("lb1"), balancer(1, 0))].into();
+    Arc::make_mut(&mut local.edge)
+        .members
+        .insert(label("end1"), member(1, 0b10_0011));
     let before = local.clone().lower(None);
-    local.edge.members.insert(label("end1"), member(1, 0b10_0001));
+    Arc::make_mut(&mut local.edge)
+        .members
+        .insert(label("end1"), member(1, 0b10_0001));
     let after = local.lower(Some(&before));
     assert_ne!(before.tables, after.tables);
     assert_eq!(

@@ -93,7 +93,8 @@ impl SharedEdges {
             emptied.remove(&domain);
         } else if let Some(last) = edges.get_mut(&domain).filter(|it| !it.local.edge.is_empty()) {
             let mut local = last.local.clone();
-            (local.edge.gateways, local.edge.balancers) = Default::default();
+            let edge = Arc::make_mut(&mut local.edge);
+            (edge.gateways, edge.balancers) = Default::default();
             *last = local.lower(None).into();
             emptied.insert(domain, Instant::now());
         }

@@ -11,6 +11,7 @@ use membership::id::Scope;
 use membership::record::{BATCH_RECORDS_MAX, Key};
 use membership::service::FactWrite;
 use overlay::fact::{Content as _, FactKind};
+use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 use overlay::object::load_balancer::HealthCheckType;
 use overlay::view::edge::Checks;
@@ -90,8 +91,15 @@ pub(super) async fn run(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, 
 /// Each domain's targets, with the key of their load balancer's fact.
 fn targets(content: &Content) -> BTreeMap<DomainName, Vec<(Key, Target)>> {
     let mut targets: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let has_checks = |edge: &Edge| {
+        edge.balancers
+            .values()
+            .any(|balancer| balancer.spec.health_check.is_some())
+    };
+    let edges = content.domains.iter().map(|(name, domain)| (name, &domain.edge));
+    let edges = BTreeMap::from_iter(edges.filter(|(_, edge)| has_checks(edge)));
     for workload in content.workloads.values().filter(|it| !it.port.options.standby) {
-        let Some(edge) = content.domains.get(&workload.domain).map(|it| &it.edge) else {
+        let Some(edge) = edges.get(&workload.domain) else {
             continue;
         };
         let served = edge
