@@ -53,7 +53,7 @@ fn rolling(lab: &Lab) -> Result<()> {
         lab.ctl(host, &["status", "--wait"])?;
         ensure!(lab.objects(host)? == before, "objects changed on {host}");
         if host == "fab2" {
-            refuses_descriptions(lab, "upgrade fab3, then run")?;
+            refuses_descriptions(lab, "upgrade fab3 or raise")?;
         }
     }
     streams.into_iter().try_for_each(|stream| stream?.all_arrived())

@@ -290,7 +290,8 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     let alone = lock_store(data)?;
     if !yes {
         let message = format!(
-            "{} holds node {node}: its key and its records would be deleted permanently; confirm with --yes",
+            "{} holds node {node}: its key and its records would be deleted permanently, and its workloads detached; \
+             confirm with --yes",
             data.display()
         );
         return Err(Failure::new(Exit::Refused, message));

@@ -152,7 +152,8 @@ fn rotation(state: &State) -> Option<Alarm> {
     let words = match &ca.pending[..] {
         [] => format!(
             "{all} have certificates from the new root; give the API clients new files from `fabricctl user renew NAME` \
-             and `fabricctl ca export`, or they will be locked out; then finish with `fabricctl ca rotate --finish`"
+             and `fabricctl ca export FILE`, or they will be locked out; then finish with \
+             `fabricctl ca rotate --finish`"
         ),
         pending => {
             let named: Vec<String> = pending

@@ -23,6 +23,7 @@ pub type Conditions = BTreeMap<(Kind, String), Vec<Condition>>;
 
 /// A static message, because thousands of endpoints may be unattached.
 const NOT_ATTACHED: &str = "it is not attached to any host; attach it with `fabricctl endpoint attach`";
+const IN_GUEST: &str = ", and also in the guest if it is a VM";
 
 /// Why an object is not fully applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,19 +60,21 @@ pub(crate) enum Cause {
     NetworkDenied(Label),
     #[error("it has no MAC address; apply it again to give it one")]
     NoMac,
-    #[error("{mac} is also used by the older endpoint {other}: its traffic is dropped; change spec.mac of one of them")]
+    #[error(
+        "{mac} is also used by the older endpoint {other}: its traffic is dropped; change spec.mac of one of them{IN_GUEST}"
+    )]
     DuplicateMac { mac: Mac, other: Label },
     #[error(
-        "{address} is also used by the older endpoint {other}: its traffic is dropped; change spec.addresses of one of them"
+        "{address} is also used by the older endpoint {other}: its traffic is dropped; change spec.addresses of one of them{IN_GUEST}"
     )]
     DuplicateAddress { address: IpAddr, other: Label },
     #[error(
         "{address} was allocated to it, but endpoint {other} has it: it is not used; detach and attach this endpoint to give it another one"
     )]
     AddressLost { address: IpAddr, other: Label },
-    #[error("{address} is in no subnet of network {network}: it is not used; change spec.addresses")]
+    #[error("{address} is in no subnet of network {network}: it is not used; change spec.addresses{IN_GUEST}")]
     AddressOutside { address: IpAddr, network: Label },
-    #[error("{address} {why} ({subnet}): it is not used; change spec.addresses")]
+    #[error("{address} {why} ({subnet}): it is not used; change spec.addresses{IN_GUEST}")]
     AddressUnusable {
         address: IpAddr,
         subnet: Subnet,
@@ -95,7 +98,7 @@ pub(crate) enum Cause {
         "host {host} has no tunnel address of a family (IPv4, IPv6) that host {here} has: they cannot reach each other"
     )]
     NoTunnelFamily { host: NodeId, here: NodeId },
-    #[error("{mac} belongs to router {router}: its traffic is dropped; change spec.mac")]
+    #[error("{mac} belongs to router {router}: its traffic is dropped; change spec.mac{IN_GUEST}")]
     MacOfRouter { mac: Mac, router: Label },
     #[error("{prefix} belongs to endpoint {other}: this endpoint may not send from it; change spec.allowedAddresses")]
     PrefixOfOther { prefix: Source, other: Label },

@@ -92,7 +92,7 @@ pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document])
             let first = if old.is_empty() {
                 String::new()
             } else {
-                format!("upgrade {}, then ", old.join(", "))
+                format!("upgrade {} or raise `max` under [wire] there, then ", old.join(", "))
             };
             Detail {
                 field: Some(field.map_or_else(|| "kind".to_owned(), |field| format!("spec.{field}"))),

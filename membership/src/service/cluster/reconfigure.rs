@@ -68,8 +68,8 @@ pub enum ConfigChangeError {
     NotReady(NodeId),
     /// A member is offline or does not support the next wire version.
     #[error(
-        "not all members support wire version {version}: {who}; upgrade them, and start or remove those that are \
-         offline"
+        "not all members support wire version {version}: {who}; upgrade them or raise their `max` under [wire], and \
+         start or remove those that are offline"
     )]
     Unspoken {
         /// The next version.

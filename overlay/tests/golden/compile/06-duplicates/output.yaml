@@ -20,9 +20,9 @@ alpha:
   hosts: {}
   conditions:
     Endpoint address-twin:
-    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them'
+    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them, and also in the guest if it is a VM'
     Endpoint web-mac-twin:
-    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them'
+    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them, and also in the guest if it is a VM'
 beta:
   domain: red, Allow
   networks: {}
@@ -31,9 +31,9 @@ beta:
   hosts: {}
   conditions:
     Endpoint address-twin:
-    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them'
+    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them, and also in the guest if it is a VM'
     Endpoint web-mac-twin:
-    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them'
+    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them, and also in the guest if it is a VM'
 gamma:
   domain: red, Allow
   networks: {}
@@ -42,6 +42,6 @@ gamma:
   hosts: {}
   conditions:
     Endpoint address-twin:
-    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them'
+    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them, and also in the guest if it is a VM'
     Endpoint web-mac-twin:
-    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them'
+    - 'DuplicateMac: 02:00:00:00:00:01 is also used by the older endpoint web: its traffic is dropped; change spec.mac of one of them, and also in the guest if it is a VM'

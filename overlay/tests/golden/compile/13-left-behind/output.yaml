@@ -19,8 +19,8 @@ alpha:
   conditions:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
-    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses, and also in the guest if it is a VM'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses, and also in the guest if it is a VM'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:
@@ -34,8 +34,8 @@ beta:
   conditions:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
-    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses, and also in the guest if it is a VM'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses, and also in the guest if it is a VM'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:
@@ -49,8 +49,8 @@ gamma:
   conditions:
     Endpoint odd:
     - 'AddressMissing: it has no address in fd00::/64; apply it again to give it one'
-    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses'
-    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses'
+    - 'AddressOutside: 10.1.0.5 is in no subnet of network lan: it is not used; change spec.addresses, and also in the guest if it is a VM'
+    - 'AddressUnusable: 10.0.0.1 is the router address of its subnet (10.0.0.0/24): it is not used; change spec.addresses, and also in the guest if it is a VM'
     Endpoint orphan:
     - 'NoNetwork: there is no network gone; apply it, or delete this endpoint'
     Endpoint unfilled:

@@ -73,7 +73,7 @@ alpha:
     Endpoint c:
     - 'AddressPending: it has no address in 10.2.0.0/24: the host that attaches it claims one when one is free and a quorum of the anchors answers'
     Endpoint thief:
-    - 'MacOfRouter: 2e:2b:7b:2d:ed:f5 belongs to router old: its traffic is dropped; change spec.mac'
+    - 'MacOfRouter: 2e:2b:7b:2d:ed:f5 belongs to router old: its traffic is dropped; change spec.mac, and also in the guest if it is a VM'
     Router young:
     - 'Conflict: 2 versions were written at the same time, and the last one is used; apply it again to resolve this'
     - 'NetworkJoined: network lan is joined by router old, which is older: it is not joined by this one; remove it from spec.networks of one of them'

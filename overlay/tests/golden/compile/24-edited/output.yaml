@@ -18,4 +18,4 @@ alpha:
   hosts: {}
   conditions:
     Endpoint copy:
-    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them'
+    - 'DuplicateAddress: 10.0.0.5 is also used by the older endpoint web: its traffic is dropped; change spec.addresses of one of them, and also in the guest if it is a VM'
