@@ -11,7 +11,7 @@ use aya::programs::ProgramError;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A capability that the datapath needs is missing.
-    #[error("{0} is missing: run as root, or with CAP_NET_ADMIN, CAP_SYS_ADMIN and CAP_BPF")]
+    #[error("{0} is missing: run as root, or with the capabilities that fabric-node.service lists")]
     Capability(&'static str),
     /// The kernel is older than the minimum supported version.
     #[error("Linux {0} is too old for the eBPF programs: install 6.1 or later")]

@@ -16,7 +16,12 @@ const DECAP_L3: (u32, u32) = (6, 3);
 
 /// The required capabilities, with their bits in `CapEff` (linux/capability.h). `CAP_SYS_ADMIN` covers the capabilities
 /// that it implies.
-const CAPABILITIES: [(u32, &str); 3] = [(12, "CAP_NET_ADMIN"), (21, "CAP_SYS_ADMIN"), (39, "CAP_BPF")];
+const CAPABILITIES: [(u32, &str); 4] = [
+    (12, "CAP_NET_ADMIN"),
+    (13, "CAP_NET_RAW"),
+    (21, "CAP_SYS_ADMIN"),
+    (39, "CAP_BPF"),
+];
 
 /// The features of the running kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +137,7 @@ mod tests {
         assert_eq!(missing("CapEff:\t000001ffffffffff"), None);
         assert_eq!(missing("CapEff:\t0000017fffffffff"), Some("CAP_BPF"));
         assert_eq!(missing("CapEff:\t0000000000000000"), Some("CAP_NET_ADMIN"));
+        assert_eq!(missing("CapEff:\t000001ffffffdfff"), Some("CAP_NET_RAW"));
         assert_eq!(missing(""), Some("CAP_NET_ADMIN"));
     }
 

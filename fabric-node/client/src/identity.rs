@@ -43,7 +43,7 @@ impl Identity {
         Self::parse(&text).map_err(|wrong| match wrong {
             ParseError::Form(message) => Error::File {
                 path: path.to_owned(),
-                message: format!("no identity: {message}; create one with `fabricctl user create`"),
+                message: format!("no identity: {message}; create one with `fabricctl user create NAME --role ROLE`"),
             },
             ParseError::Certificate(error) => Error::Identity {
                 path: path.to_owned(),

@@ -43,8 +43,8 @@ of `run` override them. Pass the same --config and --data to every command.
 If the node is already initialized, this changes nothing and exits with 0.
 
 --restore loads the objects of a backup, keeping their authors and times, and fails if a node already exists. The cluster
-gets a new ID: nodes must join again and users need new certificates. Attachments and allocated IPv4 addresses are not
-restored. If etcd holds several clusters, name one with --restore etcd:CLUSTER-ID.")]
+gets a new ID: nodes must join again and users need new certificates. Attachments are not restored, and allocated IPv4
+addresses only from a file. If etcd holds several clusters, name one with --restore etcd:CLUSTER-ID.")]
     Init {
         /// Display name of the cluster [default: the name in the backup, or fabric]
         #[arg(long, value_name = "NAME")]

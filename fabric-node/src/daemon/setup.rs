@@ -302,7 +302,10 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     Retained::remove_file(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     KeyFile::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     SavedFlags::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
-    writeln!(out, "node {node} was reset; next: fabric-node join TOKEN")?;
+    writeln!(
+        out,
+        "node {node} was reset; next: fabric-node join TOKEN (or init), start the daemon, and attach its endpoints again"
+    )?;
     Ok(())
 }
 

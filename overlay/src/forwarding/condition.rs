@@ -44,7 +44,7 @@ pub(crate) enum Cause {
     UnencryptedProvider,
     #[error("{0} is a provider network, which the site's own router serves; remove it from spec.networks")]
     RoutedProvider(Label),
-    #[error("{mine} overlaps {other} of network {network}, which is older; remove one of them")]
+    #[error("{mine} overlaps {other} of network {network}, which is older; take one of the networks off the Router")]
     SubnetOverlap {
         mine: Subnet,
         other: Subnet,

@@ -9,7 +9,8 @@ enum Mentions {
     OtherDomain(&'static str),
 }
 
-const OLDER_OBJECT: &str = "an older object has its VNI or address; choose another one, or ask an admin";
+const OLDER_OBJECT: &str =
+    "an older object has its VNI or address; omit spec.vni, choose another address, or ask an admin";
 
 macro_rules! reasons {
     ($($reason:ident: $mentions:expr,)+) => {

@@ -85,7 +85,10 @@ fn progress(ca: &Ca) -> String {
     match (&ca.pending[..], rotating) {
         ([], false) => so_far,
         ([], true) => {
-            format!("{so_far}; renew all users (`fabricctl user list`), and next: fabricctl ca rotate --finish")
+            format!(
+                "{so_far}; renew all users (`fabricctl user list`), replace CA files (`fabricctl ca export FILE`), \
+                 and next: fabricctl ca rotate --finish"
+            )
         }
         (pending, _) => format!("{so_far}; not yet: {}", pending.join(", ")),
     }

@@ -57,7 +57,10 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
             format!("Version {next} is blocked: upgrade, bring back or remove those nodes, or raise their [wire] max.")
         }
         Some(next) => {
-            format!("All nodes support version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor.")
+            format!(
+                "All nodes support version {next}: `fabricctl cluster upgrade --finish` on the host of an anchor \
+                 moves to the newest version that all support."
+            )
         }
     };
     format!("{rows}{agreed} {next}\n")

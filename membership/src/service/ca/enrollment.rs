@@ -196,7 +196,8 @@ async fn admit(state: Arc<State>, mesh: &Mesh, applicant: Applicant) -> Result<B
     let agreed_on = state.roster().config().wire();
     if let Err(apart) = state.wire.common(applicant.wire, agreed_on) {
         let why = format!(
-            "the cluster uses wire version {agreed_on}, this anchor {}, and the one that joins {}: upgrade it",
+            "the cluster uses wire version {agreed_on}, this anchor {}, and the one that joins {}: upgrade it, \
+             or raise its `max` under [wire]",
             apart.ours, apart.theirs
         );
         return Err(Denied::Failed(why));

@@ -36,7 +36,8 @@ pub enum RotateError {
     Decree(#[from] ConfigChangeError),
     /// Two roots are already trusted.
     #[error(
-        "a rotation is under way: renew the users and finish it with `fabricctl ca rotate --finish`, or abort it with `--cancel`"
+        "a rotation is under way: renew the users and the clients' CA files, and finish it with \
+         `fabricctl ca rotate --finish`, or abort it with `--cancel`"
     )]
     UnderWay,
     /// Only one root is trusted.

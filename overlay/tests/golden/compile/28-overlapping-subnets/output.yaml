@@ -73,4 +73,4 @@ alpha:
   hosts: {}
   conditions:
     Network clash:
-    - 'SubnetOverlap: 10.0.0.128/25 overlaps 10.0.0.0/24 of network twin, which is older; remove one of them'
+    - 'SubnetOverlap: 10.0.0.128/25 overlaps 10.0.0.0/24 of network twin, which is older; take one of the networks off the Router'
