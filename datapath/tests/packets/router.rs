@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use datapath_common::{Peer, Port, ROUTE_BLACKHOLE, Reason, Route, Segment, mapped, slot};
 
-use crate::fate::{Fate, dropped, to_host_side, to_namespace};
+use crate::fate::{DROPPED, Fate, REDIRECTED, dropped, to_host_side, to_namespace};
 use crate::fixtures::{
     self, API, APP, FAR_GATEWAY, GATEWAY, GREEN, HOST_B, RED, RED_DOMAIN, ROUTER_MAC, STORE, UNASSIGNED, VACANT, WEB,
     Workload,
@@ -216,19 +216,26 @@ fn icmp_errors_are_rate_limited() {
     let mut fates = BTreeMap::new();
     // Allow many attempts, because under emulation the bucket refills during the loop.
     for _ in 0..4000 {
-        if fates.get(&false) >= Some(&100) {
+        if fates.get(&DROPPED) >= Some(&100) {
             break;
         }
-        let answered = match harness.fate("from_endpoint", "TTL 1", &frame, Context::default()) {
-            Fate::Answered(Reason::TtlExceeded, _) => true,
-            Fate::Dropped(Reason::TtlExceeded, ..) => false,
-            outcome => panic!("{outcome:?}"),
-        };
-        *fates.entry(answered).or_insert(0) += 1;
+        // `fate` reads all counters, which can be slower than the permitted rate.
+        let (verdict, ..) = harness
+            .run("from_endpoint", &frame, Context::default())
+            .expect("it runs");
+        *fates.entry(verdict).or_insert(0) += 1;
     }
-    assert!(fates[&true] >= 100, "the burst: {fates:?}");
+    let expired = harness
+        .drops()
+        .into_iter()
+        .filter(|((.., reason), _)| *reason == Reason::TtlExceeded as u32);
+    assert_eq!(
+        expired.map(|(_, (packets, _))| packets).sum::<u64>(),
+        fates.values().sum::<u64>()
+    );
+    assert!(fates[&REDIRECTED] >= 100, "the burst: {fates:?}");
     assert!(
-        fates.get(&false) >= Some(&100),
+        fates.get(&DROPPED) >= Some(&100),
         "above the burst, packets are dropped silently: {fates:?}"
     );
 }
