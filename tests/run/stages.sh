@@ -6,7 +6,7 @@
 readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
 readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic vlan/traffic demo guide console)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
-    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/ansible vlan/demo sites incus fuzz)
+    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo sites incus fuzz)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -64,6 +64,7 @@ run_runtimes() { tests/runtimes/run.sh; }
 run_nics() { tests/nics/run.sh; }
 run_guests() { tests/ansible/guests.sh; }
 run_bgp_demo() { deploy/lab.sh --id "t$$-bgp" bgp; }
+run_recovery_soak() { PYTHONPATH=tests python3 -B -m soak --recover --event edit_policies --seconds 60; }
 run_bgp_soak() { PYTHONPATH=tests python3 -B -m soak --bgp --seconds 300; }
 run_openstack_demo() { deploy/lab.sh --id "t$$-cloud" openstack; }
 run_openstack_driver() { tests/openstack/run.sh; }

@@ -18,7 +18,7 @@ from .connections import Connection, LongConnections, outcome
 from .events import NEW_INTERFACE_SECONDS, Events
 from .load import Load
 from .recorder import Recorder
-from .tenant import API_HOST, ENCRYPTED, GENEVE, VXLAN, NatTenant, SameHostTenant
+from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, SameHostTenant
 from .vlan import VlanTenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
@@ -43,7 +43,7 @@ class Soak:
         self.load = Load(self.recorder, self.paths)
         self.connections = LongConnections(self.recorder, self.paths)
         self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants, vlan_tenant)
-        self.load_seconds = 0
+        self.load_seconds, self.recovers = 0, arguments.recover
         self.planned, self.is_partial = self.events.planned(), bool(arguments.event)
         if unknown := set(arguments.event) - set(self.planned):
             sys.exit(f"unknown event {min(unknown)}; the events are {', '.join(self.planned)}")
@@ -92,6 +92,9 @@ class Soak:
             if self.is_partial and time.monotonic() < end:
                 continue
             await self.recorder.sample_dropped_flows()
+            if self.recovers:
+                await self.run_event("lose_quorum", self.events.lose_quorum, slot)
+                return await self.run_event("run_containers", self.events.planned()["run_containers"], slot)
             await self.run_event("power_off", self.events.power_off, slot)
             if time.monotonic() > end - ROUND_SECONDS / 2:
                 return
@@ -105,7 +108,7 @@ class Soak:
         due = {each for each in self.connections.all if each.reader or self.random.random() < IDLE_SHARE_CHECKED}
         await aio.concurrently([self.connections.verify(due.__contains__), asyncio.sleep(SETTLE_SECONDS)])
         # Reopening waits for the powered-off host, so that its backends get long connections again.
-        if name != "power_off":
+        if PREFERRED_NODE in self.recorder.hosts:
             await self.connections.reopen()
             await self.recorder.sample_usage()
         await aio.sleep_until(end)
@@ -164,6 +167,7 @@ if __name__ == "__main__":
     help_text = "duration of the load, which always includes one round of events (default 1800)"
     parser.add_argument("--seconds", type=int, default=1800, metavar="N", help=help_text)
     parser.add_argument("--bgp", action="store_true", help="gateways use BGP, and one network uses EVPN")
+    parser.add_argument("--recover", action="store_true", help="end by losing the quorum and recovering the cluster")
     parser.add_argument("--no-bulk", dest="bulk", action="store_false", help="omit the 100,000 idle connections")
     help_text = "repeat only this event until the final power-off; may be given several times"
     parser.add_argument("--event", action="append", default=[], metavar="NAME", help=help_text)

@@ -137,7 +137,8 @@ class Events:
 
     async def run_containers(self, tenant, random):
         """Starts a container that sends a burst at once, and deletes it."""
-        container, host = Machine(f"{tenant.name}-container-{next(container_serials)}"), random.choice(aio.HOSTS)
+        hosts = sorted(self.recorder.hosts)
+        container, host = Machine(f"{tenant.name}-container-{next(container_serials)}"), random.choice(hosts)
         await aio.add_namespace(container.name)
         self.recorder.containers.add(container)
         self.allow_new_interface(f"{tenant.name}-container")
@@ -210,6 +211,20 @@ class Events:
         await aio.concurrently([*removals, probe(), self.connections.expect_reset(doomed, since)])
         # By then the clients have reported what was lost in the outage and just after it.
         await aio.sleep_until(max(since + HTTP_TIMEOUT, recovered + REBALANCE_SECONDS + DNS_TIMEOUT) + 1)
+
+    async def lose_quorum(self):
+        """Powers off the only anchor, and recovers the cluster as soon as that is permitted."""
+        for host in "fab2", "fab3":
+            await aio.retry(PREFERRED_NODE, f"anchor remove {host}")
+        await aio.concurrently([self.power_off(), self.recover()])
+
+    async def recover(self):
+        await aio.eventually("the anchor is off", lambda: PREFERRED_NODE not in self.recorder.hosts)
+        recovered = json.loads(await aio.retry(API_HOST, "cluster recover --yes -o json"))
+        self.recorder.log(f"  recovered without {', '.join(recovered['removed'])}")
+        for host in recovered["survivors"]:
+            await aio.fabricctl(host, f"cluster recover --token {recovered['token']}")
+            self.recorder.log(f"  {host} has followed")
 
     async def power_on(self):
         self.recorder.allow(causes.BOOTING_HOST, [NO_DOMAIN])
