@@ -19,7 +19,8 @@ lab attach fab3 shop/web-2
 lab attach fab3 shop/db
 
 # Inside fab1, a viewer's console reaches the HTTPS API, and the browser reaches nothing but the lab.
-TMPDIR=/run/fabric-lab/$FABRIC_LAB lab exec fab1 -- timeout --foreground 900 node --test-reporter tap "$TESTS/main.js" | awk '
+# Each step has its own deadline. The timeout only ends a hang: beside the scenarios, the tests take five times as long as alone.
+TMPDIR=/run/fabric-lab/$FABRIC_LAB lab exec fab1 -- timeout --verbose --foreground 2400 node --test-reporter tap "$TESTS/main.js" | awk '
     { print }
     /^# (pass|fail|cancelled) / { count[$2] = $3 }
     END { printf "test result: done. %d passed; %d failed; 0 ignored\n", count["pass"], count["fail"] + count["cancelled"] }'

@@ -4,7 +4,8 @@
 
 # Clippy is a lint too, but reports last.
 readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
-readonly -a LAB_STAGES=(kernels ansible scenarios bgp/traffic vlan/traffic demo guide console)
+# Those that need the most CPU time come first, so that in the background they end before the scenarios begin.
+readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
     kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo sites incus fuzz)
 # These build without the eBPF toolchain, and their tests need no root.
