@@ -17,6 +17,8 @@ const TICK: Duration = Duration::from_millis(500);
 const REST: Duration = Duration::from_secs(2);
 /// The pause after a full sweep is at least this many times its duration, which limits CPU use.
 const SHARE: u32 = 20;
+/// How long sweeps may run back to back. A host's failure reaches the domains one by one, so it takes several sweeps.
+const BURST: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured: watch::Sender<PortUse>) {
     let (changes, changed) = watch::channel(None);
@@ -43,6 +45,7 @@ async fn sweep_after_changes(
     tables: &Arc<NatTables>,
     mut changed: watch::Receiver<Option<Instant>>,
 ) {
+    let mut budget = Budget(Instant::now());
     while changed.changed().await.is_ok() {
         while !is_applied(local) {
             sleep(TICK).await;
@@ -53,8 +56,18 @@ async fn sweep_after_changes(
             Ok(Err(error)) => tracing::warn!(%error, "cannot end outdated translations"),
             Err(_) => return,
         }
-        // Pause for as long as the sweep took, so that repeated sweeps use at most half of a CPU core.
-        sleep(started.elapsed()).await;
+        tracing::debug!(took = ?started.elapsed(), "ended outdated translations");
+        sleep(budget.pause_after(started, started.elapsed())).await;
+    }
+}
+
+/// Limits sweeps to half of a CPU core after a [`BURST`]. Holds the time at which the whole burst is available again.
+struct Budget(Instant);
+
+impl Budget {
+    fn pause_after(&mut self, started: Instant, took: Duration) -> Duration {
+        self.0 = self.0.max(started) + 2 * took;
+        self.0.saturating_duration_since(started + took + BURST)
     }
 }
 
@@ -86,4 +99,22 @@ async fn sweep_periodically(
 /// Whether all domains are applied. Until then, a restarted daemon does not know all gateways and load balancers.
 fn is_applied(local: &LocalEndpoints) -> bool {
     local.context.reconcile.applied().borrow().unapplied.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sweeps_pause_only_after_a_burst() {
+        let (mut now, took) = (Instant::now(), Duration::from_secs(2));
+        let mut budget = Budget(now);
+        let pauses = [0, 0, 0, 0, 0, 5, 0, 0].map(|idle| {
+            now += Duration::from_secs(idle);
+            let pause = budget.pause_after(now, took);
+            now += took + pause;
+            pause.as_secs()
+        });
+        assert_eq!(pauses, [0, 0, 1, 2, 2, 0, 0, 1]);
+    }
 }

@@ -74,11 +74,12 @@ impl<'a> Sweep<'a> {
             }
             _ => Ok(()),
         })?;
-        each(&tables.station_choices, |key, choice| self.visit_choice(key, choice))?;
         // Scan the maps in the datapath's lookup order, because a permanent entry leaves a copy in the LRU map.
         for map in [&tables.translations, &tables.half_open, &tables.crowded] {
             each(map, |key, entry| self.visit(map, key, entry))?;
         }
+        // Last, because this only resets TCP connections, whereas UDP flows lose packets until they are visited above.
+        each(&tables.station_choices, |key, choice| self.visit_choice(key, choice))?;
         lock(&tables.schedule).record(self.leftovers, seconds());
         Ok(self.used)
     }

@@ -1,7 +1,5 @@
 //! Checks a domain's NAT translations against its current endpoints, backends and external addresses.
 
-use std::collections::{HashMap, HashSet};
-
 use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, Gateway};
 use datapath_common::nat::{
     NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
@@ -14,6 +12,10 @@ use crate::lower::edge::{LocalEdge, LoweredEdge, Pools, station_key};
 use crate::lower::routes;
 use crate::table::registry::Tables;
 use crate::table::tables::{address, ip};
+
+// A sweep makes several lookups for each translation.
+type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+type HashSet<T> = std::collections::HashSet<T, foldhash::fast::RandomState>;
 
 /// An attached endpoint whose host is not considered down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
