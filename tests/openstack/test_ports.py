@@ -245,3 +245,10 @@ class Migration(Case):
         self.moving.plug("fab1")
         neutron_lab.restart_neutron("--workers", 1)
         eventually(lambda: neutron_lab.nova_events(self.moving.port), [PLUGGED, PLUGGED])
+
+    def test_tap_that_returns_while_the_daemon_restarts_is_reported(self):
+        lab.lab_sh("stop", "fab1")
+        self.moving.unplug("fab1")
+        self.moving.plug("fab1")
+        lab.lab_sh("start", "fab1")
+        eventually(lambda: neutron_lab.nova_events(self.moving.port).count(PLUGGED), 2)

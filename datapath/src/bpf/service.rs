@@ -111,7 +111,7 @@ impl ServiceSender {
     }
 
     /// The programmed ports, by endpoint.
-    pub(crate) fn ports(&self) -> Result<BTreeMap<u32, PortId>, Error> {
+    pub fn ports(&self) -> Result<BTreeMap<u32, PortId>, Error> {
         let ports = self.ports.read_all()?.into_iter();
         Ok(ports
             .map(|(ifindex, Port { domain, endpoint, .. })| {

@@ -1,5 +1,6 @@
 //! Builds the parts of the daemon and starts their tasks.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -123,6 +124,8 @@ pub(super) async fn start(
     };
     credentials::request(config, &startup.membership, startup.tasks);
     let (datapath, channels) = startup.open_datapath().await.map_err(Failure::datapath)?;
+    let ports = channels.sender.ports().map_err(Failure::datapath)?;
+    let inherited = ports.values().map(|port| port.ifindex).collect();
     let store = EtcdStore::start(store, &startup.membership, &startup.packages, startup.tasks);
     let node = startup
         .start_node(datapath, &channels, store, etcd)
@@ -132,7 +135,7 @@ pub(super) async fn start(
     // No attach may take an address of the backup first. Any that are left are claimed in the background.
     let _is_done = timeout(FIRST_PASS_TIMEOUT, reinstate::after_restore(&node.endpoints)).await;
     startup.start_services(node, channels);
-    start_writers(node, unix, tcp, &groups.writers)?;
+    start_writers(node, inherited, unix, tcp, &groups.writers)?;
     Ok(Running {
         addresses_in_use: renumber::in_use(config, &startup.addresses),
         membership: startup.membership,
@@ -345,11 +348,14 @@ impl Startup<'_> {
 
 fn start_writers(
     node: &Arc<Node>,
+    inherited: BTreeSet<u32>,
     unix: UnixListener,
     tcp: Option<TcpListener>,
     writers: &Tasks,
 ) -> Result<(), ServeError> {
-    writers.spawn_graceful("the binding task", |stop| bound::run(node.endpoints.clone(), stop));
+    writers.spawn_graceful("the binding task", |stop| {
+        bound::run(node.endpoints.clone(), inherited, stop)
+    });
     writers.spawn_graceful("container clean-up", |stop| {
         let node = node.clone();
         async move { containers::run(&node.objects, stop).await }

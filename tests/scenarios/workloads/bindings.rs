@@ -18,6 +18,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("a_bound_endpoint_is_attached_while_its_interface_exists", lifetime),
         step("a_standby_node_takes_a_bound_endpoint_with_its_first_frame", migration),
         step("a_binding_that_is_removed_during_a_restart_is_released", restart),
+        step(
+            "only_an_interface_that_is_replaced_during_a_restart_gets_a_new_time",
+            replaced,
+        ),
         step("a_binding_that_cannot_be_followed_has_a_condition", conditions),
     ]
 }
@@ -142,6 +146,26 @@ fn restart(lab: &Lab) -> Result<()> {
         api::apply(&socket, manifest, DEADLINE)
     })?;
     guests.attached_on(None)
+}
+
+fn replaced(lab: &Lab) -> Result<()> {
+    let guests = Guests::create(lab, "replugged")?;
+    guests.bind("node: fab3")?;
+    guests.start_on("fab3")?;
+    let attached_at = guests.status()?["attached_at"].take();
+    without_fab3(lab, || Ok(()))?;
+    guests.runs_on("fab3")?;
+    ensure!(guests.status()?["attached_at"] == attached_at);
+    without_fab3(lab, || {
+        guests.server.hypervisor.ip("link delete fab3")?;
+        guests.server.add_tap("fab3")?;
+        guests.server.plug("fab3")
+    })?;
+    eventually("the attachment has a later time", || {
+        ensure!(guests.status()?["attached_at"].as_str() > attached_at.as_str());
+        Ok(())
+    })?;
+    guests.runs_on("fab3")
 }
 
 fn conditions(lab: &Lab) -> Result<()> {

@@ -27,7 +27,7 @@ pub(super) enum Declared {
 /// The port that this host should have.
 pub(super) struct Wanted {
     binding: Binding,
-    ifindex: u32,
+    pub(super) ifindex: u32,
     standby: bool,
     /// The endpoint has migrated away, and the hypervisor has yet to clean up.
     has_left: bool,

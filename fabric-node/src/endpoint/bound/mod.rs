@@ -13,7 +13,7 @@ use membership::id::{Label, Scope};
 use membership::record::Body;
 use membership::replica::Replica;
 use membership::service::FactWrite;
-use overlay::fact::{Binding, Content as _};
+use overlay::fact::{Attachment, Binding, Content as _};
 use overlay::object::endpoint::NodeBinding;
 use overlay::object::{Kind, Spec};
 use overlay::view::workload::Bound;
@@ -47,6 +47,9 @@ enum Action {
         ifindex: u32,
         standby: bool,
     },
+    /// The interface was replaced before its deletion was seen. The datapath follows it by name, but clients learn of
+    /// the new interface only from the attachment's time.
+    Restamp,
     Release,
 }
 
@@ -57,6 +60,8 @@ struct Tracked {
     binding: Option<Declared>,
     /// This host has nothing of it.
     is_absent: bool,
+    /// The index of its interface when that was last seen, or 0.
+    ifindex: u32,
     is_running: bool,
     /// The last action, if it failed, and when to repeat it.
     failed: Option<(Action, Instant)>,
@@ -66,6 +71,8 @@ struct Binder {
     local: Arc<LocalEndpoints>,
     node_name: String,
     cursor: ChangeCursor,
+    /// The indexes of the interfaces that had a port before the daemon started.
+    inherited: BTreeSet<u32>,
     tracked: BTreeMap<EndpointId, Tracked>,
     /// The tracked endpoints that may need an action.
     dirty: BTreeSet<EndpointId>,
@@ -82,18 +89,19 @@ pub(super) fn refuse_if_bound(local: &LocalEndpoints, domain: &Label, name: &Lab
 }
 
 /// Runs until stopped.
-pub(crate) async fn run(local: Arc<LocalEndpoints>, stop: CancellationToken) {
-    if let Some(Err(error)) = stop.run_until_cancelled(follow(local)).await {
+pub(crate) async fn run(local: Arc<LocalEndpoints>, inherited: BTreeSet<u32>, stop: CancellationToken) {
+    if let Some(Err(error)) = stop.run_until_cancelled(follow(local, inherited)).await {
         tracing::error!(%error, "cannot follow this host's interfaces");
     }
 }
 
-async fn follow(local: Arc<LocalEndpoints>) -> std::io::Result<()> {
+async fn follow(local: Arc<LocalEndpoints>, inherited: BTreeSet<u32>) -> std::io::Result<()> {
     let (links, mut changes) = (LinkEvents::subscribe()?, local.membership.changes());
     let mut binder = Binder {
         node_name: local.views.node_name(),
         local,
         cursor: ChangeCursor::default(),
+        inherited,
         tracked: BTreeMap::new(),
         dirty: BTreeSet::new(),
     };
@@ -213,7 +221,11 @@ impl Binder {
                 .as_ref()
                 .and_then(|declared| declared.wanted(&self.local, &self.node_name, &id));
             tracked.is_absent = wanted.is_none();
-            match needed_action(&self.local, &id, wanted) {
+            let is_new = wanted.as_ref().is_some_and(|it| {
+                std::mem::replace(&mut tracked.ifindex, it.ifindex) != it.ifindex
+                    && !self.inherited.contains(&it.ifindex)
+            });
+            match needed_action(&self.local, &id, wanted).or(is_new.then_some(Action::Restamp)) {
                 None if tracked.binding.is_none() => drop(self.tracked.remove(&id)),
                 None => tracked.failed = None,
                 Some(action) if tracked.failed.as_ref().is_some_and(|(failed, _)| *failed == action) => {}
@@ -253,6 +265,7 @@ async fn execute(local: &LocalEndpoints, id: &EndpointId, action: &Action) -> bo
     let (domain, name) = id;
     let result = match action {
         Action::Attach { binding, standby, .. } => attach(local, id, binding.clone(), *standby).await,
+        Action::Restamp => restamp(local, id).await,
         Action::Release => match detach::release(local, domain, name, &Release::default()).await {
             Ok(_) => publish(local, id, |_| None).await,
             Err(error) => Err(error),
@@ -294,6 +307,26 @@ async fn attach(local: &LocalEndpoints, id: &EndpointId, binding: Binding, stand
     })
     .await?;
     result
+}
+
+/// Publishes this host's attachment again, if it has one.
+async fn restamp(local: &LocalEndpoints, (domain, name): &EndpointId) -> Result<(), ApiError> {
+    let _guard = local.writes.lock_facts(domain, name).await;
+    let (scope, here, key) = (
+        Scope::Domain(domain.clone()),
+        local.membership.id(),
+        Attachment::key(name),
+    );
+    let body = local
+        .membership
+        .read(|replica| replica.fact(&scope, here, &key)?.body.clone());
+    if body.is_some() {
+        local
+            .membership
+            .write_facts(scope, vec![FactWrite { key, body }])
+            .await?;
+    }
+    Ok(())
 }
 
 /// Writes or withdraws this host's fact, if `update` changes it.
