@@ -16,19 +16,8 @@ TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 CHECKS = {"delay": 3, "timeout": 1, "max_retries": 2, "max_retries_down": 2}
 
 
-class Octavia(Case):
-    def setUp(self):
-        super().setUp()
-        self.lan, groups = self.network("10.0.0.0/24"), self.open_groups()
-        self.client, *self.guests = (
-            self.boot(self.lan, host, security_groups=groups) for host in ("fab1", "fab2", "fab3")
-        )
-        body = {"loadbalancer": {"vip_subnet_id": self.lan["subnets"][0]["id"]}}
-        self.balancer = self.request("POST", "loadbalancers", body)["loadbalancer"]
-        self.path, self.servers = f"loadbalancers/{self.balancer['id']}", {}
-        self.addCleanup(eventually, lambda: self.request("GET", "loadbalancers")["loadbalancers"], [])
-        self.addCleanup(self.request, "DELETE", f"{self.path}?cascade=true")
-        self.await_state(self.path, "ACTIVE", "provisioning_status")
+class OctaviaCase(Case):
+    """Requests about the load balancer at `self.path`."""
 
     def request(self, method, path, body=None):
         response = self.tenant.connection.load_balancer.request(f"/lbaas/{path}", method, json=body, raise_exc=False)
@@ -48,6 +37,21 @@ class Octavia(Case):
 
     def await_state(self, path, expected, field="operating_status"):
         eventually(lambda: next(iter(self.request("GET", path).values()))[field], expected, interval=0.5)
+
+
+class Octavia(OctaviaCase):
+    def setUp(self):
+        super().setUp()
+        self.lan, groups = self.network("10.0.0.0/24"), self.open_groups()
+        self.client, *self.guests = (
+            self.boot(self.lan, host, security_groups=groups) for host in ("fab1", "fab2", "fab3")
+        )
+        body = {"loadbalancer": {"vip_subnet_id": self.lan["subnets"][0]["id"]}}
+        self.balancer = self.request("POST", "loadbalancers", body)["loadbalancer"]
+        self.path, self.servers = f"loadbalancers/{self.balancer['id']}", {}
+        self.addCleanup(eventually, lambda: self.request("GET", "loadbalancers")["loadbalancers"], [])
+        self.addCleanup(self.request, "DELETE", f"{self.path}?cascade=true")
+        self.await_state(self.path, "ACTIVE", "provisioning_status")
 
     def service(self, protocol, weights=(1, 1)):
         """The members listen on the ports 8000 and 8001."""
