@@ -103,7 +103,7 @@ fn workloads_warning(workloads: Option<&Vec<String>>) -> Option<String> {
     let more = if workloads.len() > WORKLOADS_NAMED { ", …" } else { "" };
     let named = named.collect::<Vec<_>>().join(", ");
     Some(format!(
-        "{} workloads were attached there and cannot reach other hosts until they are attached elsewhere: \
+        "its workloads ({}) cannot reach other hosts until they are attached elsewhere: \
          {named}{more}",
         workloads.len()
     ))
