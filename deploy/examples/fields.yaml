@@ -81,6 +81,8 @@ spec:
 
   # A resolver at each subnet's router address. Off without it. Up to 4 forwarders and 256 records.
   #dns: { enabled: true, forwarders: [192.0.2.53], records: [{ name: www, type: CNAME, value: web-1, ttl: 30 }] }
+  # Answers the domain's names in queries to other DNS servers too. Needs cluster version 8.
+  #interceptDns: false
 
   # Broadcast and multicast packets that each endpoint may send per second, 1 to 1000000.
   #multicastRate: 5000

@@ -93,6 +93,13 @@ class Services(Case):
         renamed = self.tenant.update("port", db.port, dns_name="")
         eventually(lambda: dig(web, "-x", db.v4), renamed["dns_assignment"][0]["fqdn"])
 
+    def test_names_resolve_on_a_subnet_with_its_own_name_server(self):
+        network = self.network()
+        self.subnet(network, "10.0.0.0/24", dns_nameservers=["198.51.100.53"])
+        self.router(network)
+        web, db = self.boot(network, "fab1"), self.boot(network, "fab2", dns_name="db")
+        eventually(lambda: web.resolves("198.51.100.53", "db.cloud.test"), db.v4)
+
     def test_subnets_and_ports_have_their_own_dhcp_settings(self):
         network = self.network("10.0.0.0/24")
         self.subnet(network, "10.0.1.0/24", dns_nameservers=["10.0.1.53"])

@@ -86,7 +86,7 @@ class Tenant:
             yield "Network", "annex", dict(subnets=[f"{inner(FRONT, 0)[0]}/24"])
         for subnet, name in NETWORKS.items():
             ipv4, ipv6 = inner(subnet, 0)
-            services = dict(dhcp=True, metadata=dict(address=METADATA_ADDRESS))
+            services = dict(dhcp=True, metadata=dict(address=METADATA_ADDRESS), interceptDns=self.index == 2)
             yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], **services)
         yield "Router", "core", dict(networks=list(NETWORKS.values()))
         yield "Gateway", "out", self.gateway()

@@ -93,6 +93,8 @@ pub const KIND_LEASE: u32 = KIND_DHCP + 10;
 pub const KIND_CONFLICT: u32 = KIND_DHCP + 11;
 /// `PuntHeader::kind`: the endpoint's frame on a provider network, dropped for its IP address.
 pub const KIND_UNKNOWN_SOURCE: u32 = KIND_DHCP + 12;
+/// `PuntHeader::kind`: a query to another DNS server, which the daemon answers or replays.
+pub const KIND_INTERCEPTED: u32 = KIND_DHCP + 13;
 /// See [`KIND_REJECT`].
 pub const REJECT_BYTES: usize = 256;
 /// The lowest source port of health checks.

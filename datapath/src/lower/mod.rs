@@ -125,6 +125,7 @@ fn lower_segment(
             | flag(segment.flood, map::SEGMENT_FLOOD)
             | flag(segment.services.dhcp.is_some(), map::SEGMENT_DHCP)
             | flag(segment.services.dns.is_some(), map::SEGMENT_DNS)
+            | flag(segment.services.intercept_dns, map::SEGMENT_INTERCEPT_DNS)
             | flag(segment.services.metadata.is_some(), map::SEGMENT_METADATA)
             | segment
                 .services

@@ -18,8 +18,8 @@ LOG = logging.getLogger(__name__)
 
 # For this long after the domain was last known to be right, a mirror that differs counts as behind, not as drift.
 MIRROR_LAG = 2
-# Existing ports get these fields, and must keep working until the cluster has this version.
-RECENT_FIELDS, RECENT_VERSION = ("hostname", "dhcp"), 8
+# Existing objects get these fields, and must keep working until the cluster has this version.
+RECENT_FIELDS, RECENT_VERSION = {"Endpoint": ("hostname", "dhcp"), "Network": ("interceptDns",)}, 8
 
 
 class AppliedDomain:
@@ -109,8 +109,9 @@ class AppliedDomain:
 
     def _supported(self, objects: Objects) -> Objects:
         if self._cluster_version < RECENT_VERSION:
-            for key in [key for key in objects if key.kind == "Endpoint"]:
-                objects[key] = {name: value for name, value in objects[key].items() if name not in RECENT_FIELDS}
+            for key in [key for key in objects if key.kind in RECENT_FIELDS]:
+                recent = RECENT_FIELDS[key.kind]
+                objects[key] = {name: value for name, value in objects[key].items() if name not in recent}
         return objects
 
     def _index(self, project: Project) -> None:

@@ -65,6 +65,8 @@ def _network(network: Network, project: Project, forwarders: list[str], settings
         # Without forwarders Fabric uses the host's resolvers, which the operator's option has ruled out.
         if not all(subnet.dns_servers for subnet in served) and (forwarders or not settings.dns_forwarders):
             spec["dns"] = {"enabled": True, "forwarders": forwarders}
+    if settings.dns_domain and any(subnet.dns_servers for subnet in network.subnets):
+        spec["interceptDns"] = True
     if settings.metadata_url and network.subnets:
         spec["metadata"] = {"enabled": True, "proxy": settings.metadata_url}
         if settings.metadata_address:

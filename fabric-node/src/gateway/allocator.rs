@@ -39,6 +39,13 @@ pub(super) struct Allocator<'a> {
     stalled: BTreeMap<(Family, bool), Instant>,
 }
 
+impl Drop for Allocator<'_> {
+    /// No packet waits for a daemon that has stopped.
+    fn drop(&mut self) {
+        let _ = self.tables.permit_holding(Duration::ZERO);
+    }
+}
+
 impl<'a> Allocator<'a> {
     pub(super) fn new(
         local: &'a LocalEndpoints,

@@ -166,7 +166,7 @@ fn count_drop(sender: &ServiceSender, packet: &Punted) {
 
 /// Computes the TCP or UDP checksum, which the workload may have offloaded. The packet must have no IP options or
 /// extension headers.
-fn complete_checksum(frame: &mut [u8]) -> Option<()> {
+pub(crate) fn complete_checksum(frame: &mut [u8]) -> Option<()> {
     let packet = frame.get_mut(Ethernet2Header::LEN..)?;
     let ip = IpSlice::from_slice(packet).ok()?;
     let (protocol, length) = (ip.payload_ip_number(), ip.payload().payload.len());

@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{
-    KIND_ANNOUNCEMENT, KIND_CONFLICT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_LEASE, KIND_METADATA,
-    KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY, KIND_UNKNOWN_SOURCE, KIND_UNRESOLVED, PortId, Punted, Reason,
-    ServiceReceiver, ServiceSender,
+    KIND_ANNOUNCEMENT, KIND_CONFLICT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_INTERCEPTED, KIND_LEASE,
+    KIND_METADATA, KIND_NEW_MAC, KIND_REJECT, KIND_STANDBY, KIND_UNKNOWN_SOURCE, KIND_UNRESOLVED, PortId, Punted,
+    Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -122,7 +122,10 @@ impl Server {
 
     /// Counts a dropped frame to a service. Other kinds are copies, or were already counted by the datapath.
     fn count_drop(&self, punted: &Punted, reason: Reason) {
-        if matches!(punted.kind, KIND_DHCP | KIND_DNS | KIND_HEALTH | KIND_METADATA) {
+        if matches!(
+            punted.kind,
+            KIND_DHCP | KIND_DNS | KIND_HEALTH | KIND_INTERCEPTED | KIND_METADATA
+        ) {
             let port = PortId {
                 domain: punted.domain,
                 endpoint: punted.endpoint,
@@ -142,6 +145,7 @@ impl Server {
             .ok_or(Reason::ServiceRefused)?;
         match punted.kind {
             KIND_DNS => self.resolver.handle(workload, &Request::parse(&punted.frame)?)?,
+            KIND_INTERCEPTED => self.resolver.intercept(&workload, &punted.frame),
             KIND_METADATA => self.metadata.handle(&workload, &Request::parse(&punted.frame)?)?,
             KIND_DHCP => {
                 if let Some(reply) = configure(&workload, &Request::parse(&punted.frame)?)? {

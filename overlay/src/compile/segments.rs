@@ -87,6 +87,7 @@ pub(super) fn compile(view: &View, report: &mut Report) -> Segments {
                         router_addresses: network.spec.router_addresses.to_vec(),
                         dhcp: network.spec.dhcp.as_deref().filter(|dhcp| dhcp.enabled).cloned(),
                         dns: network.spec.dns.clone().filter(|dns| dns.enabled),
+                        intercept_dns: network.spec.intercept_dns,
                         multicast_rate: network.spec.multicast_rate,
                     }),
                 };

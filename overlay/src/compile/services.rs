@@ -67,12 +67,16 @@ pub(super) fn add_addresses(
     }
 }
 
+fn resolves_names(segment: &Segment) -> bool {
+    segment.services.dns.is_some() || segment.services.intercept_dns
+}
+
 /// The addresses of all endpoints, if a network on this host has a resolver.
 pub(super) fn names(
     networks: &BTreeMap<NetworkName, Segment>,
     admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
 ) -> BTreeMap<EndpointName, Box<[IpAddr]>> {
-    if networks.values().all(|segment| segment.services.dns.is_none()) {
+    if !networks.values().any(resolves_names) {
         return BTreeMap::new();
     }
     admitted
@@ -87,7 +91,7 @@ pub(super) fn zone(
     networks: &BTreeMap<NetworkName, Segment>,
     admitted: &BTreeMap<EndpointName, CompiledEndpoint<'_>>,
 ) -> Zone {
-    if networks.values().all(|segment| segment.services.dns.is_none()) {
+    if !networks.values().any(resolves_names) {
         return Zone::default();
     }
     let resolvers = view

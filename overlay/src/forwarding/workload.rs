@@ -40,6 +40,8 @@ pub struct Services {
     pub metadata: Option<MetadataService>,
     /// The limit on each endpoint's BUM frames, unless it is the default.
     pub multicast_rate: Option<PacketRate>,
+    /// Whether the domain's names are answered in queries to other DNS servers.
+    pub intercept_dns: bool,
     /// Set on a provider network.
     pub provider: Option<Provider>,
 }

@@ -132,6 +132,7 @@ mod tests {
             dhcp: None,
             dns: None,
             multicast_rate: None,
+            intercept_dns: false,
             router_addresses: Default::default(),
             allocation_ranges: Default::default(),
             allocate_addresses: true,

@@ -23,6 +23,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         ),
         step("dns_follows_changes", changes),
         step("dns_leaves_queries_to_other_servers_alone", other_server),
+        step("dns_intercepts_only_the_domains_names", interception),
     ]
 }
 
@@ -205,6 +206,42 @@ fn other_server(lab: &Lab) -> Result<()> {
         dig(&vm, &format!("{transport} client.own.internal"), &["IN A 203.0.113.8 "])?;
     }
     Ok(())
+}
+
+fn interception(lab: &Lab) -> Result<()> {
+    let objects = [lan("interceptDns: true"), SERVER.endpoint(""), CLIENT.endpoint("")];
+    let tenant = Tenant::create(lab, "mixed", "deny", &objects)?;
+    let (vm, server) = (Vm::start(tenant, CLIENT, "fab2")?, Vm::start(tenant, SERVER, "fab1")?);
+    let records = "--host-record=client.mixed.internal,other.mixed.internal,203.0.113.8 --txt-record=client.mixed.internal,theirs";
+    let _dnsmasq = dnsmasq(&server.netns.name, records)?;
+    ensure!(
+        dig(&vm, "@10.1.0.11 +timeout=1 other.mixed.internal", &[]).is_err(),
+        "port 53 is exempt from policy"
+    );
+    tenant.apply(&[ingress("{action: allow}")])?;
+    // With one source port, a cached flow would let the later queries pass.
+    for path in ["@10.1.0.11 -b 0.0.0.0#5300", "@fd01::b -b ::#5300"] {
+        for (query, text) in [
+            ("other.mixed.internal", "IN A 203.0.113.8 "),
+            ("client.mixed.internal TXT", "theirs"),
+            ("-x 203.0.113.8", "IN PTR client.mixed.internal. "),
+            ("server.mixed.internal", "IN A 10.1.0.11 "),
+            ("-x fd01::b", "IN PTR server.mixed.internal. "),
+        ] {
+            dig(&vm, &format!("{path} {query}"), &[text])?;
+        }
+    }
+    lab.sh(&["kill", "fab2"])?;
+    let outcome = eventually("queries bypass the dead daemon", || {
+        dig(
+            &vm,
+            "@10.1.0.11 +timeout=1 client.mixed.internal",
+            &["IN A 203.0.113.8 "],
+        )
+    });
+    lab.sh(&["start", "fab2"])?;
+    lab.wait_peer(&["fab1"], "fab2", "live")?;
+    outcome
 }
 
 fn domain_wide(lab: &Lab) -> Result<()> {

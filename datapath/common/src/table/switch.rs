@@ -184,6 +184,8 @@ pub const SEGMENT_ENCRYPTED_ONLY: u32 = 64;
 pub const SEGMENT_METADATA: u32 = 128;
 /// The bit position in `Segment::flags` of the limit on BUM frames per second and endpoint; 0 selects the default.
 pub const SEGMENT_RATE_SHIFT: u32 = 8;
+/// The daemon sees UDP queries to other DNS servers first.
+pub const SEGMENT_INTERCEPT_DNS: u32 = 1 << 30;
 /// The segment is a provider network.
 pub const SEGMENT_PROVIDER: u32 = 1 << 31;
 

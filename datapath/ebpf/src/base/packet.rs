@@ -84,6 +84,18 @@ impl Packet {
         unsafe { (*self.skb).mark = mark };
     }
 
+    /// Records that the daemon has replayed the packet. Unlike a mark, `skb->tc_index` does not affect the host's routing.
+    #[inline(always)]
+    pub fn set_replayed(&mut self) {
+        // SAFETY: as in `context`; the field is writable for classifiers.
+        unsafe { (*self.skb).tc_index = u16::MAX.into() };
+    }
+
+    #[inline(always)]
+    pub fn is_replayed(&self) -> bool {
+        self.context().tc_index == u16::MAX.into()
+    }
+
     /// Whether the packet carries a VLAN tag beside its bytes.
     #[inline(always)]
     pub fn tagged(&self) -> bool {

@@ -33,6 +33,7 @@ fn try_to_endpoint(packet: &mut Packet) -> Result<Verdict, Reason> {
     let settings = SETTINGS.get(0).ok_or(Reason::NoProgram)?;
     if settings.mark != 0 && packet.mark() == replay_mark(settings.mark) {
         packet.set_mark(0);
+        packet.set_replayed();
         return kernel::receive(packet.ifindex());
     }
     // Zero is what every packet carries that nobody marked.

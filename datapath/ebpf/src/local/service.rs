@@ -1,13 +1,13 @@
 //! Punts to the daemon's own services: DHCP, DNS, metadata, migration and address learning. Policy does not apply to them.
 
 use datapath_common::punt::{
-    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_LEASE, KIND_METADATA, KIND_NEW_MAC,
-    KIND_STANDBY, KIND_UNRESOLVED,
+    HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_INTERCEPTED, KIND_LEASE,
+    KIND_METADATA, KIND_NEW_MAC, KIND_STANDBY, KIND_UNRESOLVED,
 };
 use datapath_common::{
     Address, HERE, LIMIT_DNS, LIMIT_HEALTH, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED,
     NEIGHBOUR_ROUTER, NEIGHBOUR_SERVICE, NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason,
-    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_METADATA, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
+    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_INTERCEPT_DNS, SEGMENT_METADATA, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
 };
 
 use super::punt;
@@ -18,6 +18,7 @@ use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_FRAGMENT, On, Walk};
 use crate::conntrack::limit;
+use crate::nat::ports::is_replayable;
 use crate::parse::icmp;
 
 const DNS_PORT: u32 = 53;
@@ -106,6 +107,22 @@ pub fn take(packet: &Packet, walk: &Walk, kind: u32) -> Result<Verdict, Reason> 
         .ok_or(Reason::RateLimit)
 }
 
+/// Punts a query to another DNS server. Returns false if the packet is to be forwarded, as it is when the daemon cannot take it.
+#[inline(always)]
+pub fn intercept(packet: &Packet, walk: &mut Walk, segment: &Segment) -> bool {
+    if segment.flags & SEGMENT_INTERCEPT_DNS == 0
+        || walk.key.protocol != protocol::UDP.into()
+        || walk.key.ports & 0xffff != DNS_PORT
+    {
+        return false;
+    }
+    walk.cache = false;
+    !packet.is_replayed()
+        && packet.segments() <= 1
+        && is_replayable(walk)
+        && send(packet, walk, walk.owner.endpoint, KIND_INTERCEPTED)
+}
+
 #[inline(never)]
 fn is_service(walk: &Walk) -> bool {
     neighbour(walk.flow.vni, &walk.key.destination)
@@ -160,7 +177,7 @@ fn shared(vni: u32, address: &Address, v4: bool) -> Option<&'static Neighbour> {
 pub fn send(packet: &Packet, walk: &Walk, endpoint: u32, kind: u32) -> bool {
     let limit = match kind {
         KIND_DHCP => LIMIT_PUNT,
-        KIND_DNS | KIND_METADATA => LIMIT_DNS,
+        KIND_DNS | KIND_INTERCEPTED | KIND_METADATA => LIMIT_DNS,
         KIND_HEALTH => LIMIT_HEALTH,
         KIND_UNRESOLVED => LIMIT_RESOLVE,
         _ => LIMIT_LEARN,

@@ -123,17 +123,25 @@ fn choose_range(walk: &mut Walk, first_host_port: u32) {
     }
 }
 
-/// Whether the daemon runs, can expect more blocks for the endpoint, and can replay the packet.
+/// Whether the daemon can replay the packet, and can expect more blocks for the endpoint.
 #[inline(never)]
 fn may_wait(walk: &mut Walk) -> bool {
     walk.nat.search.block.index = 0;
-    // SAFETY: one word of the kernel's entry.
-    let lasts = |key: &BlockKey| unsafe { PORT_HOLD.get(key) }.is_some_and(|end| elapsed(walk.now, *end) > 0);
-    !walk.ip.is(IP_FRAGMENT | IP_EXTENDED)
-        && walk.ip.end <= PUNT_BYTES as u32
-        && lasts(&BlockKey::ZERO)
-        && !lasts(&walk.nat.search.block)
+    is_replayable(walk)
+        && !hold_lasts(walk, &walk.nat.search.block)
         && limit::take(walk.owner.endpoint, LIMIT_HELD, walk.nanoseconds)
+}
+
+/// Whether the daemon runs and can replay the packet.
+#[inline(always)]
+pub fn is_replayable(walk: &Walk) -> bool {
+    !walk.ip.is(IP_FRAGMENT | IP_EXTENDED) && walk.ip.end <= PUNT_BYTES as u32 && hold_lasts(walk, &BlockKey::ZERO)
+}
+
+#[inline(always)]
+fn hold_lasts(walk: &Walk, key: &BlockKey) -> bool {
+    // SAFETY: one word of the kernel's entry.
+    unsafe { PORT_HOLD.get(key) }.is_some_and(|end| elapsed(walk.now, *end) > 0)
 }
 
 /// Writes the sending socket's key of `CHOICES`; false for TCP.

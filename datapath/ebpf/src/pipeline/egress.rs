@@ -105,6 +105,8 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
         }
     } else if is_provider(segment) && provider::is_link_control(walk) {
         service::snoop_lease(packet, walk);
+    } else if service::intercept(packet, walk, segment) {
+        return Ok(Verdict::Taken);
     } else {
         walk.any_client_port = true;
         return tail_call::next(packet, SLOT_FORWARD);

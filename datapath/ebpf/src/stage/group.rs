@@ -3,8 +3,8 @@
 //! (`overlay::model`); `flood.rs` does what is decided here.
 
 use datapath_common::{
-    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_PROVIDER, SEGMENT_RATE_SHIFT, Segment,
-    UNKNOWN_PORT,
+    DOMAIN_ALLOW, LIMIT_BROADCAST, Port, ROUTER, Reason, SEGMENT_FLOOD, SEGMENT_INTERCEPT_DNS, SEGMENT_PROVIDER,
+    SEGMENT_RATE_SHIFT, Segment, UNKNOWN_PORT,
 };
 
 use super::provider;
@@ -164,7 +164,7 @@ pub fn limited(packet: &Packet, walk: &Walk, sender: u32, segment: &Segment) -> 
         LIMIT_BROADCAST,
         packet.segments(),
         walk.nanoseconds,
-        ((segment.flags & !SEGMENT_PROVIDER) >> SEGMENT_RATE_SHIFT).into(),
+        ((segment.flags & !(SEGMENT_PROVIDER | SEGMENT_INTERCEPT_DNS)) >> SEGMENT_RATE_SHIFT).into(),
     ) {
         Ok(())
     } else {

@@ -204,6 +204,7 @@ impl Net {
                 dhcp: None,
                 dns: None,
                 multicast_rate: None,
+                intercept_dns: false,
                 router_addresses: Default::default(),
                 allocation_ranges: Default::default(),
                 allocate_addresses: true,

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::zone::Answer;
 use super::frame::{Envelope, Payload, Request};
 use super::tcp::{Connection, Listener, Packets};
+use crate::gateway::held::complete_checksum;
 use crate::reconcile::directory::{Directory, Workload};
 use crate::shares::Shares;
 
@@ -73,6 +74,28 @@ impl Resolver {
             tokio::spawn(session.serve_stream(connection, packets));
         }
         Ok(())
+    }
+
+    /// Answers in the place of another server if the domain has the name, and otherwise passes the frame on.
+    pub(super) fn intercept(&self, workload: &Workload, frame: &[u8]) {
+        if let Some(reply) = self.reply_for_known_name(workload, frame) {
+            return self.sender.send(workload.id, &reply);
+        }
+        let mut frame = frame.to_vec();
+        complete_checksum(&mut frame);
+        self.sender.replay(workload.id, &frame);
+    }
+
+    fn reply_for_known_name(&self, workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
+        let request = Request::parse(frame).ok()?;
+        let is_unicast = request.reply.from_mac[0] & 1 == 0;
+        let Payload::Udp(query) = request.payload else {
+            return None;
+        };
+        let directory = self.directory.read();
+        let domain = directory.domains.get(&workload.domain)?;
+        let answer = zone::answer(domain, domain.networks.get(&workload.port.network)?, query)?;
+        (is_unicast && answer.is_known_host()).then(|| request.reply.udp(&answer.datagram()))
     }
 
     pub(super) fn forget_idle(&mut self) {

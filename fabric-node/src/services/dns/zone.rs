@@ -59,6 +59,13 @@ impl Answer {
         below(&name, "internal")?.rsplit('.').next()?.parse().ok()
     }
 
+    /// Whether it completely answers a query for a host's address or name.
+    pub(super) fn is_known_host(&self) -> bool {
+        let is_for_host =
+            |query: &Query| matches!(query.query_type, RecordType::A | RecordType::AAAA | RecordType::PTR);
+        self.response.metadata.response_code == ResponseCode::NoError && self.response.queries.iter().all(is_for_host)
+    }
+
     pub(super) fn is_format_error(&self) -> bool {
         self.response.metadata.response_code == ResponseCode::FormErr
     }

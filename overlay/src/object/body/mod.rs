@@ -290,6 +290,7 @@ impl TryFrom<NetworkV1> for NetworkSpec {
             dhcp: None,
             dns: None,
             multicast_rate: None,
+            intercept_dns: false,
             router_addresses: Default::default(),
             allocation_ranges: Default::default(),
             allocate_addresses: true,

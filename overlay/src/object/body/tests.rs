@@ -97,6 +97,7 @@ fn network() -> Spec {
         dhcp: None,
         dns: None,
         multicast_rate: None,
+        intercept_dns: false,
         router_addresses: Default::default(),
         allocation_ranges: Default::default(),
         allocate_addresses: true,

@@ -91,6 +91,9 @@ pub struct NetworkSpec {
     /// The site's VLAN that carries the network in place of tunnels. Only an admin may change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<Box<Provider>>,
+    /// Whether to answer A, AAAA and PTR queries for the domain's names even if they are sent to another DNS server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub intercept_dns: bool,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -115,6 +118,7 @@ impl Definition for NetworkSpec {
         Field::new(14, "metadata").since(7),
         Field::new(15, "evpn").since(7),
         Field::new(16, "provider").since(8),
+        Field::new(17, "interceptDns").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("SUBNETS", Cell::Spec("subnets")),
