@@ -52,16 +52,6 @@ async def fabricctl(host, command, stdin=""):
     return await run(host, *lab.fabricctl_command(command, host), stdin=stdin)
 
 
-async def retry(host, command, seconds=60):
-    """Repeats a `fabricctl` command until it succeeds."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        with suppress(StepError):
-            return await fabricctl(host, command)
-        await asyncio.sleep(0.5)
-    return await fabricctl(host, command)
-
-
 async def query(host, command):
     return json.loads(await fabricctl(host, f"{command} -o json"))
 

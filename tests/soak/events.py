@@ -213,14 +213,14 @@ class Events:
         await aio.sleep_until(max(since + HTTP_TIMEOUT, recovered + REBALANCE_SECONDS + DNS_TIMEOUT) + 1)
 
     async def lose_quorum(self):
-        """Powers off the only anchor, and recovers the cluster as soon as that is permitted."""
+        """Powers off the only anchor, and recovers the cluster at once."""
         for host in "fab2", "fab3":
-            await aio.retry(PREFERRED_NODE, f"anchor remove {host}")
+            await aio.fabricctl(PREFERRED_NODE, f"anchor remove {host}")
         await aio.concurrently([self.power_off(), self.recover()])
 
     async def recover(self):
         await aio.eventually("the anchor is off", lambda: PREFERRED_NODE not in self.recorder.hosts)
-        recovered = json.loads(await aio.retry(API_HOST, "cluster recover --yes -o json"))
+        recovered = json.loads(await aio.fabricctl(API_HOST, "cluster recover --yes -o json"))
         self.recorder.log(f"  recovered without {', '.join(recovered['removed'])}")
         for host in recovered["survivors"]:
             await aio.fabricctl(host, f"cluster recover --token {recovered['token']}")
