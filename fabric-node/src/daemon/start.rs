@@ -341,7 +341,9 @@ impl Startup<'_> {
             services::health_ports::run(node.reconcile.directory.clone()),
         );
         let (hold, held) = gateway::held::channel(sender.clone());
-        tasks.spawn("DHCP and DNS", services::run(endpoints.clone(), punts, sender, hold));
+        tasks.spawn_graceful("DHCP and DNS", |_| {
+            services::run(endpoints.clone(), punts, sender, hold)
+        });
         tasks.spawn("the gateway task", gateway::run(endpoints.clone(), monitor, nat, held));
     }
 }

@@ -65,6 +65,11 @@ pub(crate) fn channel(sender: Arc<ServiceSender>) -> (Hold, Held) {
 }
 
 impl Hold {
+    /// Waits until the allocator has stopped. By then the datapath no longer punts packets that need a replay.
+    pub(crate) async fn closed(&self) {
+        self.queue.closed().await;
+    }
+
     pub(crate) fn push(&self, packet: Punted) {
         match (self.shares.try_acquire(&packet.domain), self.queue.try_reserve()) {
             (Some(share), Ok(slot)) => slot.send(Buffered {

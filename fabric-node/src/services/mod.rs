@@ -59,7 +59,7 @@ struct Server {
     moves: HashMap<u32, JoinHandle<()>>,
 }
 
-/// Serves punted frames. Returns only after a failure.
+/// Serves punted frames until the gateway task has stopped, so that no intercepted query is left in the ring.
 pub(crate) async fn run(
     local: Arc<LocalEndpoints>,
     mut receiver: ServiceReceiver,
@@ -74,6 +74,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             _ = &mut checks => return,
+            () = server.hold.closed() => return server.serve(&mut receiver, usize::MAX),
             now = ticks.tick() => server.tick(now),
             punted = receiver.receive(), if server.queue.is_empty() => match punted {
                 Ok(punted) => server.enqueue(punted),
@@ -81,16 +82,7 @@ pub(crate) async fn run(
             },
             () = tokio::task::yield_now(), if !server.queue.is_empty() => {}
         }
-        // Reading is faster than answering, so a flood fills its sender's queue and not the shared ring.
-        std::iter::from_fn(|| receiver.try_receive())
-            .take(BATCH * BATCH)
-            .for_each(|punted| server.enqueue(punted));
-        for _ in 0..BATCH {
-            let Some(punted) = server.queue.pop() else { break };
-            if let Err(reason) = server.handle(&punted) {
-                server.count_drop(&punted, reason);
-            }
-        }
+        server.serve(&mut receiver, BATCH);
     }
 }
 
@@ -109,6 +101,19 @@ impl Server {
             directory,
             sender,
             hold,
+        }
+    }
+
+    fn serve(&mut self, receiver: &mut ServiceReceiver, frames_max: usize) {
+        // Reading is faster than answering, so a flood fills its sender's queue and not the shared ring.
+        std::iter::from_fn(|| receiver.try_receive())
+            .take(BATCH * BATCH)
+            .for_each(|punted| self.enqueue(punted));
+        for _ in 0..frames_max {
+            let Some(punted) = self.queue.pop() else { break };
+            if let Err(reason) = self.handle(&punted) {
+                self.count_drop(&punted, reason);
+            }
         }
     }
 
