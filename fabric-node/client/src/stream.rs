@@ -94,7 +94,7 @@ pub(crate) fn tls_error(api: &str, error: &(dyn std::error::Error + 'static)) ->
             api,
             why: match alert {
                 AlertDescription::CertificateExpired => "its certificate has expired by that node's clock".to_owned(),
-                AlertDescription::UnknownCA | AlertDescription::DecryptError => "it belongs to another cluster".to_owned(),
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => "it belongs to another cluster, or to a CA that is no longer trusted".to_owned(),
                 other => format!("TLS alert {other:?}"),
             },
         }),

@@ -68,7 +68,7 @@ impl Config {
     pub(super) fn requested(&self, arguments: &str) -> Result<Requested, Failure> {
         let mut limits = self.runtime.bandwidth.iter().flatten();
         if limits.any(|(key, value)| key.ends_with("Rate") && *value != 0) {
-            let message = "bandwidth: fabric-cni cannot limit one container; use a Chain with builtin/rate-limit";
+            let message = "bandwidth: fabric-cni cannot limit one container; remove its bandwidth limit, and use a Chain with builtin/rate-limit";
             return Err(Failure::new(INVALID_CONFIGURATION, message));
         }
         let argument = |key| arguments.split(';').find_map(|pair| pair.strip_prefix(key));

@@ -182,7 +182,7 @@ async fn write(
     let written = writer.write(scope(domain), author, writes, preconditions).await;
     written.map_err(|error| match error {
         WriteFailure::Replica(WriteError::Changed(key)) => ApiError::try_again(format!(
-            "{} was changed concurrently; repeat the rollback",
+            "{} was changed concurrently; check with --dry-run, then repeat the rollback to the same time or version",
             display_name(domain, &key)
         )),
         other => other.into(),

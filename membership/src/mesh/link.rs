@@ -98,7 +98,7 @@ fn reject_wire_mismatch(shared: &Shared, peer: NodeId, connection: &Connection, 
     let (own, older) = (shared.own, if apart.peer_is_older() { peer } else { shared.own });
     let words = format!(
         "node {peer} supports wire version {theirs}, node {own} {ours}, the cluster version is {agreed}: upgrade node {older}, or raise \
-         `max` under [wire] there"
+         `max` under [wire] there and restart it"
     );
     shared.refuse(Counter::RefusedWireVersion, connection.remote_address(), &words);
     Close::WireVersion.close_with_reason(connection, words.as_bytes());
@@ -122,7 +122,8 @@ fn reject_failed_hello(shared: &Shared, peer: NodeId, connection: &Connection, c
             .is_some_and(|error| admission::removed_us(&error)) =>
         {
             shared.refused_by().insert(peer);
-            let words = "it says that this node was removed from the cluster: run `fabric-node reset`, then join again";
+            let words = "it says that this node was removed from the cluster: save the changes that only this node has \
+                 (`fabricctl history`), stop it, run `fabric-node reset --yes`, then join again";
             Some((Counter::RefusedAsRemoved, words))
         }
         _ if connection

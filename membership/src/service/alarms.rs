@@ -80,8 +80,8 @@ fn alarm(name: &str, message: String) -> Alarm {
 }
 
 fn removed(state: &State) -> Option<Alarm> {
-    let why = "this node was removed from the cluster: peers reject it, and its workloads cannot reach other hosts. Stop it \
-     and run `fabric-node reset`; it can join again with a token";
+    let why = "this node was removed from the cluster: peers reject it, and its workloads cannot reach other hosts. Save \
+     the changes that only it has (`fabricctl history`), stop it and run `fabric-node reset --yes`; it can join again with a token";
     state.is_removed().then(|| alarm("node-removed", why.to_owned()))
 }
 
@@ -199,7 +199,7 @@ fn wire(state: &State) -> Option<Alarm> {
     (agreed > state.wire.max()).then(|| {
         let words = format!(
             "the cluster uses wire version {agreed}, but this node supports only {}: peers reject it, and it forwards with \
-             its last known state; upgrade its software, or raise `max` under [wire]",
+             its last known state; upgrade its software, or raise `max` under [wire] and restart it",
             state.wire
         );
         alarm("wire-version-too-old", words)

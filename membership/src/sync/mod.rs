@@ -106,7 +106,9 @@ pub enum ReplicationAlarm {
         scope: Scope,
     },
     /// A node exceeds a storage or rate limit.
-    #[error("node {origin} is over its quota: {why}; its excess writes are rejected; check that node, or remove it")]
+    #[error(
+        "node {origin} is over its quota: {why}; its excess writes are rejected; check that node, or move its workloads and remove it"
+    )]
     OverQuota {
         /// The node that signed the records.
         origin: NodeId,
@@ -124,7 +126,7 @@ pub enum ReplicationAlarm {
     /// A peer relays fewer facts than their origin signed.
     #[error(
         "node {from} withholds records of node {origin} in scope {scope}: the local copy is stale until another peer \
-         relays them; check {from}, or remove it"
+         relays them; check {from}, or move its workloads and remove it"
     )]
     Withheld {
         /// The peer that sent the incomplete response.
@@ -135,7 +137,9 @@ pub enum ReplicationAlarm {
         scope: Scope,
     },
     /// A peer exceeds the rate limit for pull responses.
-    #[error("node {from} sends excessive sync requests and is rate-limited; check that node, or remove it")]
+    #[error(
+        "node {from} sends excessive sync requests and is rate-limited; check that node, or move its workloads and remove it"
+    )]
     AsksTooMuch {
         /// The requesting peer.
         from: NodeId,

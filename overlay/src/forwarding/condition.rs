@@ -133,7 +133,8 @@ pub(crate) enum Cause {
     )]
     PolicyConflict(usize),
     #[error(
-        "a version of it cannot be read here: all traffic of the domain is denied; upgrade this node, or apply the policy again"
+        "a version of it cannot be read here: all traffic of the domain is denied; upgrade this node, or apply the policy again \
+         without the fields that this node does not know"
     )]
     PolicyUnreadable,
     #[error("a large apply is unfinished, so all traffic is denied; if it was interrupted, repeat it")]

@@ -54,7 +54,9 @@ pub(super) fn table(upgrade: &Upgrade) -> String {
     let next = match upgrade.next {
         None => "This node supports nothing newer.".to_owned(),
         Some(next) if upgrade.nodes.iter().any(|node| node.obstacle.is_some()) => {
-            format!("Version {next} is blocked: upgrade, bring back or remove those nodes, or raise their [wire] max.")
+            format!(
+                "Version {next} is blocked: upgrade, bring back or remove those nodes, or raise their [wire] max and restart them."
+            )
         }
         Some(next) => {
             format!(

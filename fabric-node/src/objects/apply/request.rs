@@ -92,7 +92,10 @@ pub(super) fn check_cluster_version(store: &ObjectStore, documents: &[Document])
             let first = if old.is_empty() {
                 String::new()
             } else {
-                format!("upgrade {} or raise `max` under [wire] there, then ", old.join(", "))
+                format!(
+                    "upgrade {} or raise `max` under [wire] there and restart, then ",
+                    old.join(", ")
+                )
             };
             Detail {
                 field: Some(field.map_or_else(|| "kind".to_owned(), |field| format!("spec.{field}"))),

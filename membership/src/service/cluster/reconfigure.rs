@@ -68,7 +68,7 @@ pub enum ConfigChangeError {
     NotReady(NodeId),
     /// A member is offline or does not support the next wire version.
     #[error(
-        "not all members support wire version {version}: {who}; upgrade them or raise their `max` under [wire], and \
+        "not all members support wire version {version}: {who}; upgrade them or raise their `max` under [wire] and restart them, and \
          start or remove those that are offline"
     )]
     Unspoken {
@@ -79,7 +79,7 @@ pub enum ConfigChangeError {
     },
     /// This node supports no newer wire version.
     #[error(
-        "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or raise `max` under [wire]"
+        "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or raise `max` under [wire] and restart it"
     )]
     Newest(u16),
     /// The remaining anchors would have no quorum. Lists the unreachable ones.
@@ -140,8 +140,9 @@ pub(crate) async fn load(disk: &Disk, files: &NodeFiles, replica: &Replica) -> R
     let leaves = known.filter_map(|record| Leaf::parse(&record.certificate).ok());
     keys.extend(leaves.map(|leaf| (leaf.node, leaf.key)));
     let config = ClusterConfig::initial(&files.bootstrap.cluster, &keys);
-    let unknown =
-        || "the data directory lacks the record of the node that made the cluster; join again with a token".to_owned();
+    let unknown = || {
+        "the data directory lacks the record of the node that made the cluster; remove this node, reset it and join again".to_owned()
+    };
     config.map(Chain::new).ok_or_else(unknown)
 }
 
