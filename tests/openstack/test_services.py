@@ -95,7 +95,7 @@ class Services(Case):
 
     def test_names_resolve_on_a_subnet_with_its_own_name_server(self):
         network = self.network()
-        self.subnet(network, "10.0.0.0/24", dns_nameservers=["198.51.100.53"])
+        network["subnets"] = [self.subnet(network, "10.0.0.0/24", dns_nameservers=["198.51.100.53"])]
         self.router(network)
         web, db = self.boot(network, "fab1"), self.boot(network, "fab2", dns_name="db")
         eventually(lambda: web.resolves("198.51.100.53", "db.cloud.test"), db.v4)
