@@ -119,7 +119,9 @@ start_neutron() {
         start_server "neutron-worker-$number" "$venv/bin/neutron-periodic-workers"
     done
     if ((${1:-0})); then
-        start_wsgi neutron 9696 "$1"
+        # Neutron would load its policy in the first request, and deny concurrent ones.
+        echo "from neutron.wsgi.api import application; from neutron import policy; policy.init()" >"$cloud/preloaded.py"
+        wsgi_module=preloaded start_wsgi neutron 9696 "$1" --pythonpath "$cloud"
         await_server neutron serves "$NEUTRON_URL"
     fi
     for ((number = 1; number <= ${2:-0}; number++)); do
