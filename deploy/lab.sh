@@ -22,7 +22,7 @@ usage: lab.sh [--id LAB] COMMAND
   openstack                               boot Nova instances on a provider network and behind Octavia;
                                           uses the lab if it is up, otherwise a temporary one
   openstack up                            start Keystone and Neutron with Fabric's driver; makes a lab if none is up
-  openstack nova                          add Nova on fab2 and fab3, with the image busybox and the flavor tiny
+  openstack nova                          add Nova on fab2 and fab3, with the image busybox and the flavor tiny, or restart its hypervisors
   openstack octavia                       add Octavia with Fabric's provider, or restart it
   openstack ovn                           restart Neutron with ML2/OVN, until openstack/extra.conf is emptied
   openstack cli ARGUMENT…                 run the openstack client, as admin

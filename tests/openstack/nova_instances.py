@@ -119,3 +119,23 @@ class Instance(Case):
             self.act(ending)
             self.assert_connected()
             self.assertEqual(self.host() == source, ending == "revertResize")
+
+    def test_evacuation_from_a_host_that_returns_with_its_guest(self):
+        source = self.host()
+        service = "/os-services/" + nova("GET", f"/os-services?host={source}")["services"][0]["id"]
+        nova("PUT", service, dict(forced_down=True))
+        # Nova accepts the host again only after nova-compute has restarted and destroyed the guest.
+        force_up = partial(admin().connection.compute.put, service, json=dict(forced_down=False), microversion="2.90")
+        self.addCleanup(eventually, lambda: force_up(raise_exc=False).ok)
+        self.addCleanup(lab.lab_sh, "openstack", "nova")
+        lab.ip("underlay", f"link set {source} down")
+        self.addCleanup(lab.ip, "underlay", f"link set {source} up")
+        eventually(lambda: self.ports()[0]["status"], "DOWN")
+        nova("POST", f"{self.path}/action", dict(evacuate={}))
+        eventually(self.state, "ACTIVE")
+        self.assertNotEqual(self.host(), source)
+        self.assert_connected()
+        lab.ip("underlay", f"link set {source} up")
+        eventually(lambda: [agent["alive"] for agent in admin().list("agent", host=source)], [True])
+        self.assertEqual(self.shell("hostname"), "web")
+        self.assert_connected()

@@ -6,6 +6,7 @@ source "$(dirname "$0")/../libvirt.sh"
 readonly FILES=$1 DISK=$1/$2
 
 hostname "$2"
+rm -rf "${DISK:?}/run"
 isolate_libvirt "$DISK"
 mount --bind "$FILES/hosts" /etc/hosts
 # libvirt refuses to migrate a disk in a local directory that both hosts share.

@@ -10,7 +10,10 @@ readonly -a RELAYED_PORTS=(5000 5672 8778 9292 9696)
 openstack_nova() {
     local compute=$cloud/compute
     no_more "openstack nova takes no argument" "$@"
-    [[ ! -e $compute ]] || die "lab '$lab_id' already has Nova"
+    if [[ -e $compute ]]; then
+        venv=${venv%/*}/compute start_compute_hosts
+        return
+    fi
     exists fab3 || die "openstack nova needs a lab of three hosts"
     "$repo/deploy/setup.sh" --for nova
     mkdir -p "$compute/ports"
@@ -46,14 +49,21 @@ start_compute_services() {
     for name in nova-{conductor,scheduler}; do
         start_server "$name" "$name" --config-file "$compute/nova.conf"
     done
-    for name in "${COMPUTE_HOSTS[@]}"; do
-        start_contained "nova-$name" nsenter --net="/run/netns/$(namespace "$name")" \
-            "$repo/deploy/lab/openstack/compute-host.sh" "$compute" "$name"
-    done
+    start_compute_hosts
     for name in "${COMPUTE_HOSTS[@]}"; do await_server "nova-$name" is_resource_provider "$name"; done
     await_server glance serves "$GLANCE_URL"
     await_server nova-api serves "${NOVA_URL%/*}"
     nova_manage cell_v2 discover_hosts
+}
+
+start_compute_hosts() {
+    local -x PATH=$venv/bin:$PATH no_proxy='*'
+    local name
+    for name in "${COMPUTE_HOSTS[@]}"; do
+        stop_server "nova-$name"
+        start_contained "nova-$name" nsenter --net="/run/netns/$(namespace "$name")" \
+            "$repo/deploy/lab/openstack/compute-host.sh" "$compute" "$name"
+    done
 }
 
 is_resource_provider() {
