@@ -109,10 +109,18 @@ install_driver() {
     manage pip install --no-index --no-deps --no-build-isolation --target "$cloud/driver" "$cloud/driver-source"
 }
 
+# Neutron does not start with the plugin qos if extra.conf has removed its extension driver.
+match_qos_plugin() {
+    local qos=qos,
+    [[ $(grep -h '^extension_drivers' "$cloud"/{ml2_conf.ini,extra.conf} | tail -n 1) == *qos* ]] || qos=
+    sed -Ei "/^service_plugins/ s/(qos,)?trunk/${qos}trunk/" "$cloud/neutron.conf"
+}
+
 # start_neutron API-PROCESSES WORKERS: restarts each kind with that many processes. An empty number leaves it as it is.
 start_neutron() {
     local -x PYTHONPATH=$cloud/driver OS_NEUTRON_CONFIG_DIR=$cloud OS_NEUTRON_CONFIG_FILES='neutron.conf;ml2_conf.ini;extra.conf'
     local number
+    match_qos_plugin
     [[ -z $1 ]] || stop_server neutron
     [[ -z $2 ]] || stop_servers 'neutron-worker-*'
     for ((number = 1; number <= ${2:-0}; number++)); do
