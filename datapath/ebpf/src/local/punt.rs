@@ -2,21 +2,36 @@
 //! rules and opened a connection, so that an answer is one; what user space has delivered passes the receiver's.
 
 use aya_ebpf::helpers::generated::bpf_ringbuf_output;
+use datapath_common::connection::elapsed;
+use datapath_common::nat::BlockKey;
 use datapath_common::punt::{PUNT_BYTES, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
 use datapath_common::{LIMIT_PUNT, Port, Reason};
 
 use crate::base::headers::{Ethernet, Header};
-use crate::base::maps::{PUNT, PUNTS};
+use crate::base::maps::{PORT_HOLD, PUNT, PUNTS};
 use crate::base::owner::{owns, receives};
 use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
-use crate::base::walk::{IP_FRAGMENT, Walk};
+use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
 use crate::base::{address, entry};
 use crate::conntrack::{limit, tracking};
 use crate::parse::transport::is_icmp;
 
 // SAFETY: repr(C) of integers; its size is asserted where it is defined, so that there is no padding.
 unsafe impl Header for PuntHeader {}
+
+/// Whether the daemon runs and can replay the packet.
+#[inline(always)]
+pub fn is_replayable(walk: &Walk) -> bool {
+    !walk.ip.is(IP_FRAGMENT | IP_EXTENDED) && walk.ip.end <= PUNT_BYTES as u32 && hold_lasts(walk, &BlockKey::ZERO)
+}
+
+/// Whether an entry of `PORT_HOLD` is in force.
+#[inline(always)]
+pub fn hold_lasts(walk: &Walk, key: &BlockKey) -> bool {
+    // SAFETY: one word of the kernel's entry.
+    unsafe { PORT_HOLD.get(key) }.is_some_and(|end| elapsed(walk.now, *end) > 0)
+}
 
 /// Gives a workload's IP packet to user space if a rule asks for it; the verdict if it goes nowhere else.
 #[inline(always)]

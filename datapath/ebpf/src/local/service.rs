@@ -18,7 +18,6 @@ use crate::base::packet::Packet;
 use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_FRAGMENT, On, Walk};
 use crate::conntrack::limit;
-use crate::nat::ports::is_replayable;
 use crate::parse::icmp;
 
 const DNS_PORT: u32 = 53;
@@ -119,7 +118,7 @@ pub fn intercept(packet: &Packet, walk: &mut Walk, segment: &Segment) -> bool {
     walk.cache = false;
     !packet.is_replayed()
         && packet.segments() <= 1
-        && is_replayable(walk)
+        && punt::is_replayable(walk)
         && send(packet, walk, walk.owner.endpoint, KIND_INTERCEPTED)
 }
 

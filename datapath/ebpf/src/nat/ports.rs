@@ -4,21 +4,20 @@ use core::ffi::c_void;
 use core::ops::Range;
 
 use aya_ebpf::helpers::bpf_loop;
-use datapath_common::connection::elapsed;
 use datapath_common::entropy::Entropy;
 use datapath_common::nat::{BlockKey, FIRST_PORT, PORTS_EXHAUSTED, PORTS_SCARCE, TRANSLATION_SNAT};
-use datapath_common::punt::PUNT_BYTES;
 use datapath_common::{LIMIT_HELD, LIMIT_PORTS, Reason};
 
 use super::entries;
 use super::reuse::{FRESH_ATTEMPTS, is_free};
 use crate::base::headers::protocol;
-use crate::base::maps::{PORT_HOLD, PORT_PRESSURE};
+use crate::base::maps::PORT_PRESSURE;
 use crate::base::nat::reverse_into;
-use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
+use crate::base::walk::Walk;
 use crate::base::words::copy;
 use crate::base::{address, entry};
 use crate::conntrack::{connection, limit};
+use crate::local::punt::{hold_lasts, is_replayable};
 use crate::parse::transport::is_icmp;
 
 const PORTS: u32 = 1 << 16;
@@ -130,18 +129,6 @@ fn may_wait(walk: &mut Walk) -> bool {
     is_replayable(walk)
         && !hold_lasts(walk, &walk.nat.search.block)
         && limit::take(walk.owner.endpoint, LIMIT_HELD, walk.nanoseconds)
-}
-
-/// Whether the daemon runs and can replay the packet.
-#[inline(always)]
-pub fn is_replayable(walk: &Walk) -> bool {
-    !walk.ip.is(IP_FRAGMENT | IP_EXTENDED) && walk.ip.end <= PUNT_BYTES as u32 && hold_lasts(walk, &BlockKey::ZERO)
-}
-
-#[inline(always)]
-fn hold_lasts(walk: &Walk, key: &BlockKey) -> bool {
-    // SAFETY: one word of the kernel's entry.
-    unsafe { PORT_HOLD.get(key) }.is_some_and(|end| elapsed(walk.now, *end) > 0)
 }
 
 /// Writes the sending socket's key of `CHOICES`; false for TCP.
