@@ -158,7 +158,8 @@ fn classify_connect_error(error: &ConnectionError) -> JoinError {
 }
 
 /// Whether the anchor refused the connection at a limit, or gave it up at a deadline. The latter looks like a dropped
-/// connection, which has the application's code 0, or `APPLICATION_ERROR` during the handshake.
+/// connection, which has the application's code 0, or `APPLICATION_ERROR` during the handshake. If that message is lost,
+/// the anchor answers the next packet with a stateless reset.
 fn is_overloaded(error: &ConnectionError) -> bool {
     use TransportErrorCode as Code;
     match error {
@@ -166,6 +167,7 @@ fn is_overloaded(error: &ConnectionError) -> bool {
             [Code::CONNECTION_REFUSED, Code::APPLICATION_ERROR].contains(&close.error_code)
         }
         ConnectionError::ApplicationClosed(close) if close.error_code.into_inner() == 0 => true,
+        ConnectionError::Reset => true,
         _ => Close::Busy.is_reason(error) || Close::Slow.is_reason(error),
     }
 }
