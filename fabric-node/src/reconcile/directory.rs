@@ -90,7 +90,7 @@ pub(crate) struct Domain {
     aliases: BTreeMap<EndpointName, Vec<String>>,
     /// The qualified `hostname` of the endpoints that have one.
     pub(crate) hostnames: BTreeMap<EndpointName, String>,
-    /// The shared addresses that local endpoints hold.
+    /// The addresses of the local endpoints that share any.
     held: BTreeMap<EndpointName, BTreeSet<Learnable>>,
     pub(crate) edge: Arc<Edge>,
     pub(crate) encryption: Encryption,
@@ -256,7 +256,11 @@ impl Domain {
             }
             if let Some(sharing) = station.sharing.as_ref().filter(|_| station.place == Location::Here) {
                 let mac = mac.octets();
-                let learned = sharing.learned.keys().map(|address| (mac, Some(*address)));
+                let learned = sharing
+                    .learned
+                    .keys()
+                    .chain(&station.addresses)
+                    .map(|address| (mac, Some(*address)));
                 self.held
                     .entry(station.endpoint.clone())
                     .or_default()

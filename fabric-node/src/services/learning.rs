@@ -240,12 +240,15 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, edit: impl FnOnce(
 }
 
 /// Extracts the addresses to learn from a frame: its source MAC and, for ARP or ND, the sender's on-link IP address.
-/// Returns `None` if the port may not use that MAC, or if the frame has only the port's own addresses.
+/// Returns `None` if the port may not use that MAC, or if there is nothing to learn.
 fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
     let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
     let mac = Mac::try_from(octets).ok()?;
-    let address = sender_address(frame)
-        .filter(|it| workload.network.service_address(*it).is_some() && !port.addresses.contains_key(it));
+    let is_own = |address: &IpAddr| port.addresses.contains_key(address);
+    let address = probed_address(frame)
+        .filter(is_own)
+        .or_else(|| sender_address(frame))
+        .filter(|it| workload.network.service_address(*it).is_some() && (port.options.any_mac || !is_own(it)));
     let permitted = if mac == port.mac {
         address.is_some()
     } else {
@@ -280,6 +283,15 @@ fn sender_address(frame: &[u8]) -> Option<IpAddr> {
         },
         _ => None,
     }
+}
+
+/// The address that IPv6 duplicate address detection tests. A guest sends nothing else when it configures one.
+fn probed_address(frame: &[u8]) -> Option<IpAddr> {
+    let TransportSlice::Icmpv6(icmp) = LaxSlicedPacket::from_ethernet(frame).ok()?.transport? else {
+        return None;
+    };
+    let target = *icmp.payload().first_chunk::<16>()?;
+    sender_address(frame)?.is_unspecified().then(|| target.into())
 }
 
 /// The router's ARP request or neighbour solicitation for a frame's destination, if that is on-link.

@@ -280,11 +280,17 @@ impl<'a> Index<'a> {
             network: endpoint.network.clone(),
             station: (endpoint.vni, endpoint.mac),
             addresses: endpoint.own_addresses().chain(endpoint.held_host_addresses()).collect(),
+            macs: BTreeMap::new(),
             floating: BTreeMap::new(),
             blocks: Vec::new(),
             serves: self.serves(endpoint),
             host_labels: (endpoint.attachment?.1.binding == Binding::Host).then(|| endpoint.labels.clone()),
         };
+        let macs = member
+            .addresses
+            .iter()
+            .map(|address| (*address, endpoint.mac_of(*address)));
+        member.macs.extend(macs.filter(|(_, mac)| *mac != endpoint.mac));
         let Some((gateway, Gateway { spec, .. })) = self.edge.gateway_of(endpoint.network) else {
             return Some(member.into());
         };
@@ -329,15 +335,8 @@ impl<'a> Index<'a> {
             let mut frontends = self.edge.frontends_of(balancer).iter();
             frontends.any(|frontend| frontend.reaches(endpoint.network, *address))
         });
-        let mac = |address| {
-            endpoint
-                .held
-                .learned
-                .get(&address)
-                .map_or(endpoint.mac, |(mac, _)| *mac)
-        };
         let mut serves: Vec<_> = usable
-            .map(|((name, _), address)| (name.clone(), address, mac(address)))
+            .map(|((name, _), address)| (name.clone(), address, endpoint.mac_of(address)))
             .collect();
         serves.sort();
         serves.dedup();

@@ -48,6 +48,12 @@ impl CompiledEndpoint<'_> {
         single.map(IpNet::addr).chain(self.held.learned.keys().copied())
     }
 
+    /// The MAC address at which the endpoint receives packets for an address.
+    pub(super) fn mac_of(&self, address: IpAddr) -> Mac {
+        let learned = self.held.learned.get(&address).map(|(mac, _)| mac);
+        *learned.or(self.held.moved.get(&address)).unwrap_or(&self.mac)
+    }
+
     /// An address that resolves to the same MAC address as `other`, in the same family if possible.
     pub(super) fn resolvable_address(&self, other: IpAddr) -> IpAddr {
         if self.held.learned.contains_key(&other) {
@@ -105,13 +111,11 @@ impl CompiledEndpoint<'_> {
             learned: learned.map(|(address, (_, bits))| (*address, *bits)).collect(),
         };
         let mut prefixes: BTreeSet<IpNet> = sharing.learned.keys().copied().map(IpNet::from).collect();
-        let mut addresses: BTreeSet<IpAddr> = self.own_addresses().chain([self.mac.link_local().into()]).collect();
-        if sharing.secondary {
-            // VRRP sends from the virtual MAC with the interface's own IP address.
-            sharing
-                .sources
-                .extend(std::mem::take(&mut addresses).into_iter().map(IpNet::from));
-        } else {
+        let own = self.own_addresses().chain([self.mac.link_local().into()]);
+        let (addresses, at_other_macs): (BTreeSet<_>, _) = own.partition(|address| self.mac_of(*address) == mac);
+        // VRRP sends from the virtual MAC with the interface's own IP address.
+        sharing.sources.extend(at_other_macs.into_iter().map(IpNet::from));
+        if !sharing.secondary {
             prefixes.extend(&self.prefixes);
         }
         FdbEntry {

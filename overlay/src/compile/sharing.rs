@@ -22,6 +22,8 @@ pub(super) struct Held {
     pub(super) sources: BTreeSet<IpNet>,
     /// Learned addresses, with their MAC address and the host bits of the prefix that permits them.
     pub(super) learned: BTreeMap<IpAddr, (Mac, u8)>,
+    /// The endpoint's own addresses that it has moved to an additional MAC address, such as that of a bridge.
+    pub(super) moved: BTreeMap<IpAddr, Mac>,
 }
 
 /// An endpoint with any permission beyond its own addresses.
@@ -62,6 +64,26 @@ pub(super) fn resolve<'a>(
         let macs = assign_macs(&mut members, is_provider, |mac| is_primary(network, mac));
         let prefixes = assign_prefixes(&mut members);
         assign_addresses(&mut members, &macs, &prefixes);
+        members.iter_mut().for_each(Member::move_own_addresses);
+    }
+}
+
+impl Member<'_, '_> {
+    fn is_own(&self, address: Option<IpAddr>) -> bool {
+        self.endpoint.own_addresses().any(|own| Some(own) == address)
+    }
+
+    /// Without port security, an own address is at the MAC address that announced it last.
+    fn move_own_addresses(&mut self) {
+        if self.seen.spec.port_security {
+            return;
+        }
+        let moved = self.endpoint.own_addresses().filter_map(|address| {
+            let announcements = self.seen.learned.0.iter().filter(|it| it.address == Some(address));
+            let mac = Mac::try_from(announcements.max_by_key(|it| it.stamp)?.mac).ok()?;
+            self.endpoint.held.macs.contains(&mac).then_some((address, mac))
+        });
+        self.endpoint.held.moved = moved.collect();
     }
 }
 
@@ -140,7 +162,10 @@ fn assign_addresses(
     macs: &BTreeMap<Mac, usize>,
     prefixes: &BTreeMap<IpNet, Vec<usize>>,
 ) {
-    let mut announcements: Vec<_> = members.iter().flat_map(|member| &member.seen.learned.0).collect();
+    let mut announcements: Vec<_> = members
+        .iter()
+        .flat_map(|member| member.seen.learned.0.iter().filter(|it| !member.is_own(it.address)))
+        .collect();
     announcements.sort_by_key(|it| it.stamp);
     let mut latest = BTreeMap::new();
     latest.extend(announcements.into_iter().filter_map(|it| {

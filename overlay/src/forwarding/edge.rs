@@ -113,6 +113,8 @@ pub struct EdgeEndpoint {
     pub host: NodeId,
     /// The endpoint's own addresses, and the allowed or learned host addresses that it holds.
     pub addresses: Vec<IpAddr>,
+    /// Those of them that are at an additional MAC address.
+    pub macs: BTreeMap<IpAddr, Mac>,
     /// Floating IPs by inner address.
     pub floating: BTreeMap<IpAddr, IpAddr>,
     /// The endpoint's SNAT port blocks.

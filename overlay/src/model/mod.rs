@@ -122,7 +122,7 @@
 //! * A5: The packet is a reply, or an announcement (target and sender address are equal) → `gratuitous`. It continues
 //!   in section L instead if it is a reply to a remote FDB entry (whose host may be a foreign VTEP), or if the segment
 //!   floods and the sender address has no exact owner.
-//! * A6: The port is the exact owner of the target address → `dad_probe`.
+//! * A6: The port is the exact owner of the target address, or probes for its own address from another MAC → `dad_probe`.
 //! * A7: The target address has no exact owner → `unknown_neighbour`. A flooding segment continues in section L.
 //! * A8: Otherwise the port gets a reply (operation 2). Its sender is the owner's MAC and the requested address, and
 //!   its target is the port's MAC and the requester's address.
@@ -139,7 +139,7 @@
 //!   a remote FDB entry.
 //! * N5: Any other NA → `neighbour_spoof`. It continues in section L if the segment floods, the target has no exact
 //!   owner, and the port may use the target address (S).
-//! * N6: An NS for a target that the port owns exactly → `dad_probe`.
+//! * N6: An NS for a target that the port owns exactly, or a probe for its own address from another MAC → `dad_probe`.
 //! * N7: An NS for the link-local address of the host side of the link, if that has a MAC address → `host_link`.
 //! * N8: An NS for a target without an exact owner → `unknown_neighbour`. A flooding segment continues in section L.
 //! * N9: Any other NS gets an NA from the target address, with a target link-layer address option, hop limit 255, O =

@@ -3,12 +3,14 @@
 use anyhow::Result;
 use fabric_tests::deadline::eventually;
 use fabric_tests::frame::{BROADCAST, ethernet};
+use fabric_tests::lab::mac_text;
 use fabric_tests::sandbox::contains;
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::object;
+use fabric_tests::vm::{reaches, sysctl};
 
 use super::modes::carry;
-use super::site::Site;
+use super::site::{SELECTOR, Site};
 use super::web::{PORT, curl};
 use super::world::{HOSTS, REMOTE, World};
 
@@ -16,6 +18,7 @@ pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("floating_ip_translates_hairpins_and_moves", moves),
         step("floating_ip_follows_a_virtual_address", follows),
+        step("addresses_follow_a_changed_mac_without_port_security", changed_mac),
     ]
 }
 
@@ -62,6 +65,34 @@ fn follows(world: &World) -> Result<()> {
         )?;
         site.outbound(holder, site.snat()).connects()?;
         holder.netns.ip("address delete 10.1.0.50/32 dev eth0")?;
+    }
+    Ok(())
+}
+
+fn changed_mac(world: &World) -> Result<()> {
+    let site = Site::start(world, "new-mac", "vxlan", &HOSTS)?;
+    let (guest, peers) = (&site.vms[2], &site.vms[..2]);
+    site.tenant.apply(&[
+        guest.nic.endpoint("portSecurity: false, labels: {app: web}"),
+        peers[0].nic.endpoint(""),
+        peers[1].nic.endpoint(""),
+        site.gateway("mode: nat"),
+        site.balancer(SELECTOR, "healthCheck: {type: tcp, interval: 300ms}"),
+    ])?;
+    site.float(guest)?;
+    sysctl(&guest.netns.name, "ipv6/conf/eth0/accept_dad", "1")?;
+    let [_, ipv6] = guest.nic.addresses();
+    for mac in [[0, 0, 0, 0, 0, 1], guest.nic.mac()] {
+        guest.netns.ip(&format!("address delete {ipv6}/64 dev eth0"))?;
+        guest.netns.ip(&format!("link set eth0 address {}", mac_text(mac)))?;
+        guest.netns.ip(&format!("address add {ipv6}/64 dev eth0"))?;
+        for peer in peers {
+            reaches(&guest.netns, &peer.netns, &peer.nic.addresses()[..1])?;
+            reaches(&peer.netns, &guest.netns, &guest.nic.addresses())?;
+        }
+        site.outbound(guest, site.floating()).connects()?;
+        site.inbound(guest, site.floating()).connects()?;
+        site.inbound(guest, site.public()).connects()?;
     }
     Ok(())
 }

@@ -129,6 +129,7 @@ fn asked(
         None if floods(target) => Ok(None),
         None => Err(Reason::UnknownNeighbour),
         Some(owner) if same(owner, asker) => Err(Reason::DadProbe),
+        _ if probe && service::is_at_other_mac(port, &address::mapped(target), true) => Err(Reason::DadProbe),
         owner => Ok(owner),
     }
 }

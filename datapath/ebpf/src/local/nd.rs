@@ -44,7 +44,9 @@ pub fn answer(
     kind: u8,
 ) -> Result<Option<Verdict>, Reason> {
     let target = target(packet, walk, ETHERNET)?;
-    let announced = if kind == NEIGHBOUR_ADVERTISEMENT {
+    let probes_own =
+        address::same(&walk.key.source, &[0; 16]) && service::is_at_other_mac(port, &address::address(target), false);
+    let announced = if kind == NEIGHBOUR_ADVERTISEMENT || probes_own {
         target
     } else {
         address::words(&walk.key.source)
@@ -55,6 +57,9 @@ pub fn answer(
     let Some((owner, router)) = asked(port, to, target, kind, segment)? else {
         return Ok(None);
     };
+    if probes_own {
+        return Err(Reason::DadProbe);
+    }
     write(
         packet,
         mac_words(&port.mac),

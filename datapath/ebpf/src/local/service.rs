@@ -7,7 +7,8 @@ use datapath_common::punt::{
 use datapath_common::{
     Address, HERE, LIMIT_DNS, LIMIT_HEALTH, LIMIT_LEARN, LIMIT_PUNT, LIMIT_RESOLVE, NEIGHBOUR_LEARNED,
     NEIGHBOUR_ROUTER, NEIGHBOUR_SERVICE, NEIGHBOUR_SHARED, Neighbour, PORT_MORE_MACS, PORT_STANDBY, Port, Reason,
-    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_INTERCEPT_DNS, SEGMENT_METADATA, SEGMENT_NAT, STATION_SECONDARY, Segment, slot,
+    SEGMENT_DHCP, SEGMENT_DNS, SEGMENT_INTERCEPT_DNS, SEGMENT_METADATA, SEGMENT_NAT, STATION_SECONDARY, Segment,
+    sharer_family, slot,
 };
 
 use super::punt;
@@ -128,14 +129,27 @@ fn is_service(walk: &Walk) -> bool {
         .is_some_and(|owner| owner.flags & (NEIGHBOUR_ROUTER | NEIGHBOUR_SERVICE) == NEIGHBOUR_ROUTER)
 }
 
-/// Reports an ARP or ND message in which the port announces a shared address, unless that is known already.
+/// Reports an ARP or ND message in which the port announces a shared address, or its own address at another MAC address,
+/// unless that is known already.
 #[inline(always)]
 pub fn announce(packet: &Packet, walk: &Walk, port: &Port, address: &Address, v4: bool) {
-    if let Some(holder) = shared(port.vni, address, v4)
-        && (holder.flags & NEIGHBOUR_LEARNED == 0 || !same(mac_words(&holder.mac), mac_words(&port.mac)))
+    if is_at_other_mac(port, address, v4)
+        || shared(port.vni, address, v4).is_some_and(|holder| {
+            holder.flags & NEIGHBOUR_LEARNED == 0 || !same(mac_words(&holder.mac), mac_words(&port.mac))
+        })
     {
         send(packet, walk, port.endpoint, KIND_ANNOUNCEMENT);
     }
+}
+
+/// Whether an address is the endpoint's own, but at another of its MAC addresses than the sender's.
+#[inline(never)]
+pub fn is_at_other_mac(port: &Port, address: &Address, v4: bool) -> bool {
+    neighbour(port.vni, address).is_some_and(|holder| {
+        !same(mac_words(&holder.mac), mac_words(&port.mac))
+            && owner::sharer(port.vni, address, sharer_family(port.mac, v4), holder.flags)
+                .is_some_and(|sharer| same(mac_words(&sharer.mac), mac_words(&port.mac)))
+    })
 }
 
 /// Reports a routed packet to a shared address that nobody announced, so that the daemon asks for it by ARP or ND.

@@ -43,6 +43,7 @@ fn member(number: u8, choices: u8) -> Arc<EdgeEndpoint> {
     let (address, mac) = (IpAddr::from([10, 0, 0, number]), sim::mac([2, 0, 0, 0, 0, number]));
     let served = (0..4).filter(|bit| choices >> bit & 1 == 1);
     Arc::new(EdgeEndpoint {
+        macs: Default::default(),
         network: label(if choices < 32 { "far" } else { "net" }),
         station: (sim::vni(100), mac),
         host: host(choices >> 4),

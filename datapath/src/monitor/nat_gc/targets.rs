@@ -78,10 +78,14 @@ impl Targets {
         {
             let station = station_key(member);
             targets.stations.insert(station);
+            let additional = member.macs.values().map(|mac| mac.octets());
+            targets
+                .stations
+                .extend(additional.map(|mac| StationKey { mac, ..station }));
             targets.workloads.extend(member.addresses.iter().map(|inner| {
                 let workload = Workload {
                     endpoint: local.ids.endpoints.get(name).copied(),
-                    mac: station.mac,
+                    mac: member.macs.get(inner).map_or(station.mac, |mac| mac.octets()),
                     router_mac: local
                         .segments
                         .get(&member.network)

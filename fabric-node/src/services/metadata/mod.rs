@@ -56,7 +56,8 @@ impl Server {
         // Machines that are bridged or routed behind the port must not get the endpoint's data.
         let client = request.reply.to.ip();
         let is_link_local = matches!(client, IpAddr::V6(it) if it.is_unicast_link_local());
-        if request.reply.to_mac != workload.port.mac.octets()
+        let mac = request.reply.to_mac;
+        if mac != workload.port.mac.octets() && !self.directory.holds(workload, (mac, Some(client)))
             || !is_link_local && !workload.port.addresses.contains_key(&client)
         {
             return Err(Reason::ServiceRefused);

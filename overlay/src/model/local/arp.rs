@@ -72,6 +72,7 @@ pub(crate) fn answer(
         return Err(Reason::DadProbe);
     }
     match sender.owner(IpAddr::V4(arp.target)) {
+        Some(_) if probe && sender.may_use(arp.target.into()) => Err(Reason::DadProbe),
         Some(owner) => {
             let reply = reply(owner.mac(), arp.target, sender.mac, arp.sender);
             Ok(Some(Verdict::Reply(reply)))

@@ -63,6 +63,7 @@ pub(crate) fn answer(
         (false, _) => Err(Reason::NeighbourSpoof),
         (true, _) if own => Err(Reason::DadProbe),
         (true, _) if host => Err(Reason::HostLink),
+        (true, Some(_)) if ip.source.is_unspecified() && sender.may_use(address) => Err(Reason::DadProbe),
         (true, Some(owner)) => {
             let frame = advertisement(owner, target, sender.mac, ip.source);
             Ok(Some(Verdict::Reply(frame)))
