@@ -40,7 +40,12 @@ impl Announcer {
             .stations
             .iter()
             .chain(changed)
-            .flat_map(|(at, station)| station.addresses.iter().map(|address| (*at, *address, false)))
+            .flat_map(|(at, station)| {
+                station
+                    .addresses
+                    .iter()
+                    .map(|address| (*at, *address, Some(&station.endpoint)))
+            })
             .filter(|((_, mac), address, _)| *address != mac.link_local());
         let routers = forwarding.networks.iter().filter_map(|(name, segment)| {
             let router = forwarding.routers.get(segment.router.as_ref()?)?;
@@ -49,21 +54,19 @@ impl Announcer {
                     .addresses
                     .get(name)?
                     .keys()
-                    .map(|address| ((segment.vni, router.mac), *address, true)),
+                    .map(|address| ((segment.vni, router.mac), *address, None)),
             )
         });
         let known = &mut self.known;
         if known.len() > KNOWN_MAX {
             known.clear();
         }
-        for ((vni, mac), address, is_router) in stations.chain(routers.flatten()) {
+        for ((vni, mac), address, owner) in stations.chain(routers.flatten()) {
             if known.insert((vni, address), mac).is_some_and(|before| before != mac) {
-                let frame = announcement(mac.octets(), address, is_router);
-                for workload in
-                    directory.read().workloads.values().filter(|local| {
-                        local.port.vni == vni && local.domain == forwarding.domain && local.port.mac != mac
-                    })
-                {
+                let frame = announcement(mac.octets(), address, owner.is_none());
+                for workload in directory.read().workloads.values().filter(|local| {
+                    local.port.vni == vni && local.domain == forwarding.domain && Some(&local.name) != owner
+                }) {
                     sender.send(workload.id, &frame);
                 }
             }
