@@ -12,7 +12,7 @@ use crate::error::Error;
 #[derive(Debug, thiserror::Error)]
 pub enum FunctionError {
     /// The domain is not installed on this host.
-    #[error("the domain {0} is not active on this host: attach one of its endpoints here first")]
+    #[error("the domain {0} is not active on this host: check its name and state in `fabricctl status`")]
     NoDomain(DomainName),
     /// No such function.
     #[error(

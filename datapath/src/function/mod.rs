@@ -136,7 +136,7 @@ impl Functions {
             Some(old) => {
                 let at = self.chains.slot(number, hook, old.position);
                 let mut members = self.members(state, number, hook, |slot| slot != at)?;
-                members.insert(members.len().min(old.position as usize), (program, entry));
+                members.insert(members.len().min(old.position as usize), (Some(program), entry));
                 self.move_chain(state, number, hook, &members)?;
                 old.position
             }
@@ -179,18 +179,22 @@ impl Functions {
         Ok(self.record_slots(state)?)
     }
 
-    /// The programs and entries of a chain, in order, for the slots that `wanted` accepts.
+    /// The programs and entries of a chain, in order, for the slots that `wanted` accepts. A program that was removed externally
+    /// stays missing.
     fn members(
         &self,
         state: &MapState,
         number: u32,
         hook: FunctionHook,
         wanted: impl Fn(u32) -> bool,
-    ) -> Result<Vec<(verifier::Program, Function)>, Error> {
+    ) -> Result<Vec<(Option<verifier::Program>, Function)>, Error> {
         let mut members = Vec::new();
         for slot in self.chains.get(number, hook).slots().filter(|slot| wanted(*slot)) {
             if let Some(entry) = state.maps.functions.get(&slot)? {
-                members.push((verifier::program_in_slot(&state.maps.chain, slot)?, entry));
+                members.push((
+                    state.maps.chain.get(&slot)?.map(verifier::program_by_id).transpose()?,
+                    entry,
+                ));
             }
         }
         Ok(members)
@@ -203,7 +207,7 @@ impl Functions {
         state: &mut MapState,
         number: u32,
         hook: FunctionHook,
-        members: &[(verifier::Program, Function)],
+        members: &[(Option<verifier::Program>, Function)],
     ) -> Result<(), FunctionError> {
         let old = self.chains.get(number, hook);
         let fresh = match u32::try_from(members.len()) {
@@ -211,7 +215,7 @@ impl Functions {
             Ok(count) => self.chains.free(hook).ok_or(FunctionError::NoRoom)?.with_count(count),
         };
         for ((program, entry), to) in members.iter().zip(fresh.slots()) {
-            if let Err(error) = Self::place(state, to, program, *entry) {
+            if let Err(error) = Self::place(state, to, program.as_ref(), *entry) {
                 Self::clear(state, fresh.slots())?;
                 return Err(error.into());
             }
@@ -239,16 +243,18 @@ impl Functions {
             chain = self.chains.free(hook).ok_or(FunctionError::NoRoom)?;
         }
         let position = chain.count();
-        Self::place(state, chain.first() + position, program, entry)?;
+        Self::place(state, chain.first() + position, Some(program), entry)?;
         self.chains.set(number, hook, chain.with_count(position + 1));
         Ok(position)
     }
 
     /// Fills an unused slot: first the metadata, then the program.
-    fn place(state: &MapState, slot: u32, program: &verifier::Program, entry: Function) -> Result<(), Error> {
+    fn place(state: &MapState, slot: u32, program: Option<&verifier::Program>, entry: Function) -> Result<(), Error> {
         let put = |stopped: crate::sys::map_handle::BatchError| stopped.error;
         state.maps.functions.put(&[(slot, entry)]).map_err(put)?;
-        state.maps.chain.put(&[(slot, program.fd())]).map_err(put)
+        program.map_or(Ok(()), |program| {
+            state.maps.chain.put(&[(slot, program.fd())]).map_err(put)
+        })
     }
 
     fn clear(state: &MapState, slots: impl Iterator<Item = u32>) -> Result<(), Error> {

@@ -70,7 +70,8 @@ impl Functions {
             let error = error.with_causes();
             warn!(
                 slot,
-                error, "a function's program was removed externally: load the function again"
+                error,
+                "a function's program was removed externally: load the functions with failures in `fabricctl function list` again"
             );
         }
     }

@@ -12,7 +12,6 @@ use nix::libc;
 use super::instructions;
 use crate::bpf::object;
 use crate::error::Error;
-use crate::sys::map_handle::MapHandle;
 
 /// Commands of bpf(2) (`enum bpf_cmd`).
 const UPDATE: libc::c_long = 2;
@@ -200,17 +199,6 @@ fn error_message(error: &io::Error, log: &[u8], source: impl Fn(u32) -> Option<S
         .and_then(source)
         .map_or_else(String::new, |line| format!(" at {line}"));
     format!("{error}{place}; it said: {}", last.join(" / "))
-}
-
-/// Opens the program in a slot of `CHAIN`.
-pub(super) fn program_in_slot(chain: &MapHandle<u32, u32>, slot: u32) -> Result<Program, Error> {
-    match chain.get(&slot)? {
-        Some(id) => program_by_id(id),
-        None => {
-            let error = io::Error::from_raw_os_error(libc::ENOENT);
-            Err(Error::map("read", "CHAIN")(MapError::IoError(error)))
-        }
-    }
 }
 
 /// Opens a program by its kernel ID.

@@ -93,8 +93,11 @@ fn verify_repairs_modified_maps() {
     }
     eventually("web reaches far", || web.pings("10.0.0.3", 56));
     // A deleted function program cannot be restored until it is loaded again.
+    load(&a, "more", FunctionHook::Packet, &object).expect("valid function");
+    mends("CHAIN");
     mends("CHAIN");
     assert_eq!(a.verify(), ["CHAIN"]);
+    load(&a, "more", FunctionHook::Packet, &object).expect("another missing program is no obstacle");
     load(&a, "all", FunctionHook::Packet, &object).expect("valid function");
     assert_eq!(a.verify(), Vec::<&str>::new());
     eventually("web reaches far again", || web.pings("10.0.0.3", 56));
