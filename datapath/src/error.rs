@@ -17,7 +17,9 @@ pub enum Error {
     #[error("Linux {0} is too old for the eBPF programs: install 6.1 or later")]
     Kernel(String),
     /// bpffs is not mounted and cannot be mounted.
-    #[error("no bpf file system at {path}: run `mount -t bpf bpf {path}`")]
+    #[error(
+        "no bpf file system at {path}: create that directory and run `mount -t bpf bpf {path}`, or change `bpffs` under [datapath]"
+    )]
     Bpffs {
         /// The mount point.
         path: PathBuf,

@@ -158,6 +158,10 @@ pub(crate) fn name_is_taken(path: &Path, interface: &str) -> Waiting {
 
 fn open(path: &Path) -> Result<(Namespace, Identity), Waiting> {
     let words = |e: io::Error| match e.kind() {
+        io::ErrorKind::NotFound if path.starts_with("/proc") => Waiting(format!(
+            "there is no network namespace {}: attach the endpoint with its workload's current PID",
+            path.display()
+        )),
         io::ErrorKind::NotFound => Waiting(format!(
             "there is no network namespace {}: it is attached once it exists",
             path.display()

@@ -222,7 +222,7 @@ impl PortSetup<'_> {
             Some(link) => link,
             None if self.processes.is_foreign(&name, path) => {
                 return Err(Waiting(format!(
-                    "the process of {} has ended: attach the endpoint again",
+                    "{} may now belong to another process: attach the endpoint with its workload's current PID",
                     path.display()
                 )));
             }

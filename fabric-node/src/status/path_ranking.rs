@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use crate::api::types::{Path, Peer};
+use crate::api::types::{Path, Peer, PeerState};
 
 /// The number of paths that `status` shows.
 const SHOWN: usize = 10;
@@ -13,6 +13,7 @@ pub(crate) fn worst_paths(peers: &[Peer]) -> Vec<Peer> {
     order.sort_by_key(|peer| {
         let path = match peer.path {
             Path::Down => 0,
+            Path::Unknown if peer.state == PeerState::Dead => 0,
             Path::Up => 1,
             Path::Unknown => 2,
         };
@@ -24,7 +25,6 @@ pub(crate) fn worst_paths(peers: &[Peer]) -> Vec<Peer> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::PeerState;
 
     fn peer(name: &str, path: Path, loss_percent: Option<u8>, rtt_us: Option<u64>) -> Peer {
         Peer {

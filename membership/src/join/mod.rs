@@ -126,10 +126,14 @@ pub(crate) enum Denied {
     )]
     NoMajority(usize, usize),
     /// The node was removed, and its ID cannot be used again.
-    #[error("node {0} was removed from the cluster: remove its data directory with `fabric-node reset` and join again")]
+    #[error(
+        "node {0} was removed from the cluster: save the objects that only it has (`fabricctl get --export`), stop it, run `fabric-node reset --yes` and join again"
+    )]
     Removed(NodeId),
     /// Only members can renew.
-    #[error("node {0} is not known here as a member: join with a token made by `fabricctl token create`")]
+    #[error(
+        "node {0} is not known here as a member: check its clock; if that is right, stop it, run `fabric-node reset --yes` and join with a new token"
+    )]
     NotMember(NodeId),
     /// The contacted member is not an anchor. It refers the client to the current anchors.
     #[error("that node is not an anchor")]

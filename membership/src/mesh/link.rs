@@ -123,7 +123,7 @@ fn reject_failed_hello(shared: &Shared, peer: NodeId, connection: &Connection, c
         {
             shared.refused_by().insert(peer);
             let words = "it says that this node was removed from the cluster: save the changes that only this node has \
-                 (`fabricctl history`), stop it, run `fabric-node reset --yes`, then join again";
+                 (`fabricctl history -d DOMAIN`, then `get --export`), stop it, run `fabric-node reset --yes`, then join again";
             Some((Counter::RefusedAsRemoved, words))
         }
         _ if connection

@@ -81,7 +81,7 @@ fn alarm(name: &str, message: String) -> Alarm {
 
 fn removed(state: &State) -> Option<Alarm> {
     let why = "this node was removed from the cluster: peers reject it, and its workloads cannot reach other hosts. Save \
-     the changes that only it has (`fabricctl history`), stop it and run `fabric-node reset --yes`; it can join again with a token";
+     the changes that only it has (`fabricctl history -d DOMAIN`, then `get --export`), stop it and run `fabric-node reset --yes`; it can join again with a token";
     state.is_removed().then(|| alarm("node-removed", why.to_owned()))
 }
 

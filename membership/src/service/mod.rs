@@ -162,8 +162,8 @@ pub enum WriteError {
     NotHere(String),
     /// This node was removed.
     #[error(
-        "this node was removed from the cluster, so its changes would not replicate: use another node; this host can \
-         join again after `fabric-node reset`"
+        "this node was removed from the cluster, so its changes would not replicate: use another node; \
+         `fabricctl status` says how this host can join again"
     )]
     Removed,
     /// A recovery of the cluster has removed this node.

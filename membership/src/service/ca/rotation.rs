@@ -37,7 +37,7 @@ pub enum RotateError {
     /// Two roots are already trusted.
     #[error(
         "a rotation is under way: renew the users and the clients' CA files, and finish it with \
-         `fabricctl ca rotate --finish`, or abort it with `--cancel`"
+         `fabricctl ca rotate --finish`, or abort it with `--cancel` and renew the users that got a certificate meanwhile"
     )]
     UnderWay,
     /// Only one root is trusted.

@@ -79,7 +79,7 @@ pub enum ConfigChangeError {
     },
     /// This node supports no newer wire version.
     #[error(
-        "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or raise `max` under [wire] and restart it"
+        "the cluster uses wire version {0}, and this node supports nothing newer: upgrade its software first, or if it has `max` under [wire], remove that and restart it"
     )]
     Newest(u16),
     /// The remaining anchors would have no quorum. Lists the unreachable ones.

@@ -107,7 +107,9 @@ impl Membership {
             .await
             .is_err()
         {
-            tracing::warn!("recovering without the latest records of some survivors; see `fabricctl conflicts` there");
+            tracing::warn!(
+                "recovering without the latest records of some survivors: they arrive after `fabricctl cluster recover --token` there"
+            );
         }
         split::remember(&self.0.state, &plan.lost).map_err(failed)?;
         let replacement = as_only_anchor(&self.0.state, &plan.lost, claims())?;
