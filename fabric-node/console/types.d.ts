@@ -116,6 +116,9 @@ declare namespace Api {
         address: string;
         port: number;
         name: string | null;
+        dns_names?: string[];
+        /** Only in a flow that the console has made from a record. */
+        labels?: PastEnd["labels"];
     }
 
     interface Rule {
@@ -145,11 +148,50 @@ declare namespace Api {
         sent: Traffic | null;
         received: Traffic | null;
         rules: Rule[];
+        /** Only in a flow that the console has made from a record. */
+        evidence?: PastConnection["evidence"];
     }
 
     interface Flows extends Coverage {
         flows: Flow[];
         more: boolean;
+    }
+
+    interface PastEnd {
+        address: string;
+        name: string | null;
+        labels: Record<string, string>;
+        dns_name: string | null;
+    }
+
+    interface PastConnection {
+        source: PastEnd;
+        destination: PastEnd;
+        protocol: string;
+        port: number;
+        evidence: "confirmed" | "midstream" | "unanswered";
+        last_seen: string;
+        rules: Rule[];
+    }
+
+    interface HistoryGap {
+        hosts: string[];
+        from: string;
+        to: string;
+        reason: "unreachable" | "not_recorded" | "overflow";
+    }
+
+    interface PastTraffic {
+        connections: PastConnection[];
+        total: number;
+        gaps: HistoryGap[];
+    }
+
+    interface Proposal {
+        yaml: string;
+        records: number;
+        review: PastTraffic;
+        warnings: string[];
     }
 
     interface TraceStep {

@@ -2,7 +2,7 @@
 
 import { get, latestOnly, poll } from "./api.js";
 import { html } from "./dom.js";
-import { bytes, count, number, objectId, service, socketAddress } from "./format.js";
+import { bytes, count, endName, number, objectId, service, socketAddress } from "./format.js";
 import { href } from "./route.js";
 import { badge, field, form, load, notice, partialNotice, placeholder, small, table } from "./widgets.js";
 
@@ -93,7 +93,7 @@ export function ruleLines({ rules }) {
 }
 
 /** @param {string} kind @param {string} name */
-function objectLink(kind, name) {
+export function objectLink(kind, name) {
     const selected = objectId({ kind, name });
     return html("a", { href: href("topology", { selected }), "data-key": selected }, name);
 }
@@ -101,9 +101,9 @@ function objectLink(kind, name) {
 /** @param {Api.FlowEnd} end @param {string} preposition @param {Api.FlowEnd} [translation] */
 export function endCell(end, preposition, translation) {
     return [
-        end.name && html("strong", {}, end.name, " "),
+        endName(end) && html("strong", {}, endName(end), " "),
         socketAddress(end),
-        translation && small(`${preposition} ${translation.name ?? ""} ${socketAddress(translation)}`),
+        translation && small(`${preposition} ${endName(translation) ?? ""} ${socketAddress(translation)}`),
     ];
 }
 

@@ -31,6 +31,9 @@ export function socketAddress({ address, port }) {
     return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
 }
 
+/** The name of its object, or the latest DNS name. @param {Api.FlowEnd} end */
+export const endName = ({ name, dns_names }) => name ?? dns_names?.[0];
+
 /** As `tcp/443` or `icmp`. @param {string} protocol @param {number} port */
 export const service = (protocol, port) => (["tcp", "udp", "sctp"].includes(protocol) ? `${protocol}/${port}` : protocol);
 

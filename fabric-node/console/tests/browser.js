@@ -47,6 +47,13 @@ export const box = (page, id) => page.locator(`.box[data-key="${id}"]`);
 
 export const follow = (page, name) => page.locator("main").getByRole("link", { name }).first().click();
 
+/** The lines of each edge's label, by the edge's ID. */
+export async function labels(page) {
+    await page.locator(".label").first().waitFor();
+    return Object.fromEntries(await page.locator(".label").evaluateAll((all) =>
+        all.map((label) => [label.dataset.key, [...label.querySelectorAll("text")].map((line) => line.textContent).join(", ")])));
+}
+
 /** Edits the answers to the requests whose URL matches. */
 export const rewrite = (page, url, edit) => page.route(url, async (route) => route.fulfill({ json: edit(await (await route.fetch()).json()) }));
 

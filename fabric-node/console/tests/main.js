@@ -5,5 +5,6 @@ import "./metrics.js";
 import "./views.js";
 import "./policies.js";
 import "./traffic.js";
+import "./recorded.js";
 import "./access.js";
 import "./stress.js";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { before } from "node:test";
-import { box, browserSuite, flow, follow, pageTest, rewrite, see, simulateFlows } from "./browser.js";
+import { box, browserSuite, flow, follow, labels, pageTest, rewrite, see, simulateFlows } from "./browser.js";
 import { STATE, apply, holdConnection, keepRunning, lab, run } from "./lab.js";
 
 const IDENTITY = `${STATE}/editor.pem`;
@@ -10,13 +10,6 @@ const [WEB1, WEB2, DB, BACKUP] = ["10.1.0.11 web-1", "10.1.0.12 web-2", "10.1.1.
 const DROPPED = { state: "dropped", reason: "policy" };
 
 const label = (page, id) => page.locator(`.label[data-key="${id}"]`);
-
-/** The lines of each edge's label, by the edge's ID. */
-async function labels(page) {
-    await page.locator(".label").first().waitFor();
-    return Object.fromEntries(await page.locator(".label").evaluateAll((all) =>
-        all.map((it) => [it.dataset.key, [...it.querySelectorAll("text")].map((line) => line.textContent).join(", ")])));
-}
 
 browserSuite("traffic", () => {
     before(() => run("fabricctl", ["user", "create", "ed", "--role", "editor", "--domain", "shop", "--out", IDENTITY]));

@@ -1,5 +1,6 @@
 // The topology view: the picture, with a search and the details of the selected box.
 
+import { get } from "../api.js";
 import { fill, html } from "../dom.js";
 import { objectId } from "../format.js";
 import { currentRoute, remember } from "../route.js";
@@ -16,7 +17,9 @@ const PINNED_MAX = 8;
 
 /** @type {import("../main.js").View} */
 export async function topologyView(domain, signal) {
-    const objects = await loadObjects(domain, signal);
+    // Earlier releases lack this kind.
+    const sets = get(["domains", domain, "AddressSet"], signal).catch(() => []);
+    const objects = (await loadObjects(domain, signal)).concat(await sets);
     const viewport = new Viewport("Topology");
     const panel = html("aside", { class: "card", tabindex: -1 });
 

@@ -21,6 +21,7 @@ export function summary({ kind, spec, status }) {
         case "Gateway": return status.active ? `${spec.mode} on ${status.active.replaceAll(",", ", ")}` : spec.mode;
         case "LoadBalancer": return spec.addresses.join(", ");
         case "FloatingIP": return spec.address;
+        case "AddressSet": return count(spec.cidrs?.length ?? 0, "CIDR");
         default: return "";
     }
 }

@@ -1,6 +1,7 @@
 // The contents of the side panel: a list of objects, or the details of one.
 
 import { html } from "../dom.js";
+import { objectLink } from "../flows.js";
 import { count, number, objectId, time, yaml } from "../format.js";
 import { href } from "../route.js";
 import { badge, notice, small } from "../widgets.js";
@@ -38,10 +39,17 @@ export function objectDetails({ kind, name, spec: { description, ...spec }, stat
         quota?.length ? quotaSection(quota) : null,
         ...bgpSections(bgp ?? []),
         ...evpn ? evpnSections(evpn) : [],
+        kind === "SecurityPolicy" && addressSetLinks([...spec.ingress ?? [], ...spec.egress ?? []]),
         ...related,
         html("pre", {}, yaml({ spec, status })),
         small(`Written by ${author}, ${time(stamp)}`),
     ];
+}
+
+/** @param {Partial<Record<"from" | "to", {addressSets?: string[]}>>[]} rules */
+function addressSetLinks(rules) {
+    const names = [...new Set(rules.flatMap(({ from, to }) => (from ?? to)?.addressSets ?? []))];
+    return names.length > 0 && html("section", {}, html("h3", {}, "Address sets"), ...names.map((name) => html("div", {}, objectLink("AddressSet", name))));
 }
 
 /** @param {Api.QuotaUse[]} quota */

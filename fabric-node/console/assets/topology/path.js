@@ -39,5 +39,6 @@ function boxesOfStep({ boxes }, { source, destination }, { reason }, { stage, ob
     }
     if (stage !== "verdict") return [box];
     if (reason) return [box, extra("Dropped", reason, host ? `on ${host}` : "")];
-    return box?.kind === "Gateway" ? [box, extra("Outside", destination.address)] : [box];
+    const name = destination.dns_names?.[0];
+    return box?.kind === "Gateway" ? [box, extra("Outside", name ?? destination.address, name && destination.address)] : [box];
 }

@@ -2,7 +2,7 @@
 
 import { get, latestOnly } from "../api.js";
 import { fill, html } from "../dom.js";
-import { objectId, socketAddress, time } from "../format.js";
+import { endName, objectId, socketAddress, time } from "../format.js";
 import { href } from "../route.js";
 import { badge, field, form, load, notice, partialNotice, placeholder, small } from "../widgets.js";
 import { buildGraph } from "./graph.js";
@@ -66,7 +66,7 @@ function result(trace, draw) {
     const first = paths.find(({ reason }) => reason) ?? paths[0];
     if (first) showPath(first);
     return [
-        html("h2", {}, `${source.name ?? source.address} → ${destination.name ?? destination.address} `, verdict(trace),
+        html("h2", {}, `${source.name ?? source.address} → ${endName(destination) ?? destination.address} `, verdict(trace),
             small(`${trace.protocol} ${socketAddress(source)} → ${socketAddress(destination)}`)),
         partialNotice(trace),
         ...trace.warnings.map((warning) => notice("warn", warning)),

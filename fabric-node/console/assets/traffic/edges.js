@@ -11,10 +11,14 @@ import { service } from "../format.js";
  * @property {Api.Flow[]} flows Blocked ones first.
  * @property {Map<string, number>} passed The number of flows by service.
  * @property {Map<string, number>} blocked The same for those that are denied or dropped.
+ * @property {Map<string, number>} unconfirmed The same for allowed records without proof that the server offers the service.
  */
 
 /** @param {Api.Flow} flow */
 export const isBlocked = ({ state }) => state === "denied" || state === "dropped";
+
+/** @param {Api.Flow} flow */
+export const isUnconfirmed = ({ evidence = "confirmed" }) => evidence !== "confirmed";
 
 /** Edges with blocked flows come first, then the busiest. @param {Api.Flow[]} flows @param {(end: Api.FlowEnd) => Box} groupOf */
 export function buildEdges(flows, groupOf) {
@@ -25,8 +29,9 @@ export function buildEdges(flows, groupOf) {
             const [from, to] = [groupOf(source), groupOf(destination)];
             const id = `${from.id} ${to.id}`;
             /** @type {Edge} */
-            const edge = edges.get(id) ?? { id, from, to, flows: [], passed: new Map(), blocked: new Map() };
-            const [services, name] = [isBlocked(flow) ? edge.blocked : edge.passed, service(flow.protocol, destination.port)];
+            const edge = edges.get(id) ?? { id, from, to, flows: [], passed: new Map(), blocked: new Map(), unconfirmed: new Map() };
+            const services = isBlocked(flow) ? edge.blocked : isUnconfirmed(flow) ? edge.unconfirmed : edge.passed;
+            const name = service(flow.protocol, destination.port);
             services.set(name, (services.get(name) ?? 0) + 1);
             edge.flows.push(flow);
             edges.set(id, edge);

@@ -14,11 +14,11 @@ const LOCAL = ["169.254.0.0/16", "0.0.0.0", "fe80::/10", "::"];
 /**
  * The endpoints' label keys, the most useful first. A key is useful if many endpoints have it and it names their
  * application, and of little use if its values are all equal or all different.
- * @param {Api.Resource[]} objects
+ * @param {Api.Resource[]} objects @param {Api.Flow[]} flows Records add the keys of deleted endpoints.
  */
-export function labelKeys(objects) {
+export function labelKeys(objects, flows = []) {
     /** @type {Map<string, string[]>} */
-    const valuesOf = new Map();
+    const valuesOf = new Map(flows.flatMap(({ source, destination }) => Object.keys({ ...source.labels, ...destination.labels })).map((key) => [key, []]));
     for (const [key, value] of objects.filter(({ kind }) => kind === "Endpoint").flatMap((it) => [...labelsOf(it)])) {
         if (!valuesOf.has(key)) valuesOf.set(key, []);
         valuesOf.get(key)?.push(value);
@@ -41,14 +41,31 @@ export function grouping(objects, key) {
         for (const address of balancer.spec.addresses) byAddress.set(address, group);
     }
     const ranges = addressGroups(all("Network").flatMap(({ spec }) => spec.subnets));
-    return ({ address, name }) => {
-        // A load balancer and an endpoint may have the same name, so the address decides first.
-        const group = byAddress.get(address) ?? byName.get(name ?? "") ??
-            ranges.find(({ prefixes }) => prefixes.some((prefix) => contains(prefix, address))) ?? ranges[ranges.length - 1];
-        byAddress.set(address, group);
+    const byId = new Map([...byName.values()].map((group) => [group.id, group]));
+    /** The one box with this ID. @type {(id: string, kind: string, caption: string, title: string, detail: string) => Box} */
+    function shared(id, kind, caption, title, detail) {
+        const group = byId.get(id) ?? { id, kind, caption, title, detail, members: [] };
+        byId.set(id, group);
         return group;
+    }
+    /** @type {Map<string, Box>} */
+    const rangeOf = new Map();
+    const outside = ranges[ranges.length - 1];
+    return ({ address, name, labels, dns_names: [dnsName] = [] }) => {
+        const value = labels && Object.hasOwn(labels, key) ? labels[key] : undefined;
+        if (value !== undefined) return shared(`${key}=${value}`, "Labelled", key, value || '""', "deleted endpoints");
+        if (labels && name) return byName.get(name) ?? shared("Deleted", "Endpoint", unlabelled(key), "(deleted)", "");
+        // A load balancer and an endpoint may have the same name, so the address decides first.
+        const owner = byAddress.get(address) ?? byName.get(name ?? "");
+        if (owner) return owner;
+        const range = rangeOf.get(address) ?? ranges.find(({ prefixes }) => prefixes.some((prefix) => contains(prefix, address))) ?? outside;
+        rangeOf.set(address, range);
+        return range === outside && dnsName ? shared(`DNS/${dnsName}`, "Outside", "DNS name", dnsName, outside.detail) : range;
     };
 }
+
+/** @param {string} key */
+const unlabelled = (key) => (key ? `Without ${key}` : "Endpoints");
 
 /** The group of each endpoint, by name. Those without the label are grouped by network. @param {Api.Resource[]} endpoints @param {string} key */
 function endpointGroups(endpoints, key) {
@@ -57,7 +74,7 @@ function endpointGroups(endpoints, key) {
     for (const endpoint of endpoints) {
         const value = labelsOf(endpoint).get(key);
         const [id, caption, title] = value === undefined
-            ? [`Network/${endpoint.spec.network}`, key ? `Without ${key}` : "Endpoints", `in ${endpoint.spec.network}`]
+            ? [`Network/${endpoint.spec.network}`, unlabelled(key), `in ${endpoint.spec.network}`]
             : [`${key}=${value}`, key, value || '""'];
         const group = byId.get(id) ?? { id, kind: value === undefined ? "Endpoint" : "Labelled", caption, title, detail: "", members: [] };
         group.detail = count(group.members.push(endpoint), "endpoint");

@@ -2,9 +2,9 @@
 
 import { html } from "../dom.js";
 import { endCell, ruleLines, stateCell, traceLink } from "../flows.js";
-import { count, number } from "../format.js";
+import { count, number, time } from "../format.js";
 import { badge, notice, small } from "../widgets.js";
-import { isBlocked, serviceNames } from "./edges.js";
+import { isBlocked, isUnconfirmed, serviceNames } from "./edges.js";
 
 /** @import { Edge } from "./edges.js" */
 
@@ -31,9 +31,13 @@ export function edgeDetails(edge) {
             traceLink(flow),
             html("div", {}, ...endCell(flow.source, "as", flow.translated_source)),
             html("div", {}, "→ ", ...endCell(flow.destination, "via", flow.original_destination)),
-            html("div", {}, `${flow.protocol} `, ...stateCell(flow), ...ruleLines(flow)))),
+            html("div", {}, `${flow.protocol} `, ...(evidenceCell(flow) || stateCell(flow)), ...ruleLines(flow)))),
     ];
 }
+
+/** @param {Api.Flow} flow */
+const evidenceCell = (flow) =>
+    flow.evidence && [badge(isUnconfirmed(flow) ? "warn" : "good", flow.evidence), small(`last recorded ${time(flow.last_seen)}`)];
 
 /** @param {Edge} edge */
 const edgeTitle = ({ from, to }) => `${groupName(from)} → ${groupName(to)}`;
@@ -48,14 +52,16 @@ const capNotice = (rows) => rows.length > ROWS_MAX && notice("plain", `Showing t
 /** @param {Edge} edge */
 function flowCount({ flows }) {
     const blocked = flows.filter(isBlocked).length;
-    return `${count(flows.length, "flow")}${blocked ? `, ${number(blocked)} denied or dropped` : ""}`;
+    const [noun, verdict] = flows[0].evidence ? ["record", "denied now"] : ["flow", "denied or dropped"];
+    return `${count(flows.length, noun)}${blocked ? `, ${number(blocked)} ${verdict}` : ""}`;
 }
 
 /** @param {Edge} edge */
-function services({ blocked, passed }) {
+function services({ blocked, passed, unconfirmed }) {
     /** @param {string[]} names */
     const brief = (names) => (names.length > SERVICES_MAX ? [...names.slice(0, SERVICES_MAX), `${number(names.length - SERVICES_MAX)} more`] : names);
     return html("span", { class: "services" },
         ...brief(serviceNames(blocked)).map((name) => badge("bad", `✕ ${name}`)),
-        ...brief(serviceNames(passed)).map((name) => badge("plain", name)));
+        ...brief(serviceNames(passed)).map((name) => badge("plain", name)),
+        ...brief(serviceNames(unconfirmed)).map((name) => badge("warn", `? ${name}`)));
 }

@@ -33,7 +33,7 @@ export function trafficPicture(edges, selected, onSelect) {
         return drawEdge(edge, shape, [edge.id, edge.from.id, edge.to.id].includes(selected), () => onSelect(edge.id));
     });
     const element = svg("g", {},
-        arrowhead("passed"), arrowhead("blocked"),
+        arrowhead("passed"), arrowhead("unconfirmed"), arrowhead("blocked"),
         ...drawn.toReversed(),
         ...groups.map((group) => drawBox({ ...group, marked: group.id === selected }, centre(group), () => onSelect(group.id))));
     return { element, width: layout.graph().width, height: layout.graph().height };
@@ -55,12 +55,12 @@ function loop({ x, y, stack }, height) {
 
 /** @param {Edge} edge @param {{label: Point, path: string}} shape @param {boolean} marked @param {() => void} onSelect */
 function drawEdge(edge, { label, path }, marked, onSelect) {
-    const [height, verdict] = [labelHeight(edge), edge.passed.size ? "passed" : "blocked"];
+    const [height, verdict] = [labelHeight(edge), edge.passed.size ? "passed" : edge.unconfirmed.size ? "unconfirmed" : "blocked"];
     const attributes = {
         class: "label",
         transform: `translate(${label.x} ${label.y - height / 2})`,
         "data-key": edge.id,
-        "aria-label": `${edge.from.title} to ${edge.to.title}: ${labelLines(edge).join(", ").replaceAll("✕", "blocked")}`,
+        "aria-label": `${edge.from.title} to ${edge.to.title}: ${labelLines(edge).join(", ").replaceAll("✕", "blocked").replaceAll("?", "unconfirmed")}`,
     };
     return svg("g", { class: `edge ${verdict} ${edge.blocked.size ? "blocking" : ""} ${marked ? "marked" : ""}` },
         svg("path", { class: "target", d: path, onclick: onSelect }),
@@ -68,14 +68,18 @@ function drawEdge(edge, { label, path }, marked, onSelect) {
         svg("g", { ...attributes, ...button(onSelect) },
             svg("rect", { x: -LABEL_WIDTH / 2, width: LABEL_WIDTH, height, rx: 6 }),
             ...labelLines(edge).map((line, index) =>
-                svg("text", { class: line.startsWith("✕") && "blocked", y: (index + 1) * LINE_HEIGHT }, line))));
+                svg("text", { class: { "✕": "blocked", "?": "unconfirmed" }[line[0]], y: (index + 1) * LINE_HEIGHT }, line))));
 }
 
-/** Up to two lines for blocked services, and two for the others. @param {Edge} edge */
-function labelLines({ blocked, passed }) {
+/** Up to two lines each for blocked, passed and unconfirmed services. @param {Edge} edge */
+function labelLines({ blocked, passed, unconfirmed }) {
     /** @param {string[]} names */
     const brief = (names) => (names.length > 2 ? [names[0], `${number(names.length - 1)} more`] : names);
-    return [...brief(serviceNames(blocked)).map((line) => `✕ ${line}`), ...brief(serviceNames(passed))];
+    return [
+        ...brief(serviceNames(blocked)).map((line) => `✕ ${line}`),
+        ...brief(serviceNames(passed)),
+        ...brief(serviceNames(unconfirmed)).map((line) => `? ${line}`),
+    ];
 }
 
 /** @param {Edge} edge */
