@@ -99,7 +99,7 @@ class Recovery(Case):
         lookalike = {"kind": "Domain", "name": "neutron-other", "spec": {"owner": "other"}}
         neutron_lab.apply(
             lookalike,
-            self.manifest("Domain", self.domain, quota={"networks": 50}),
+            self.manifest("Domain", self.domain, quota={"networks": 50}, trafficHistory="14d"),
             self.manifest("Endpoint", "appliance", network=self.lan["id"]),
             self.manifest("SecurityPolicy", "audit", appliesTo={}, ingress=[{"action": "audit"}], owner="other"),
         )
@@ -116,6 +116,7 @@ class Recovery(Case):
         eventually(lambda: set(self.specs()), kept | {("Endpoint", "appliance"), ("Network", self.lan["id"])})
         lab.fabricctl(f"delete endpoint {self.domain}/appliance")
         eventually(lambda: set(self.specs()), kept)
+        self.assertEqual(self.specs()["Domain", self.domain]["trafficHistory"], "14d")
         lab.fabricctl(f"delete policy {self.domain}/audit")
         self.assertEqual(list(neutron_lab.stored("neutron-other")), [("Domain", "neutron-other")])
 

@@ -6,6 +6,7 @@ from case import Case
 from cloud import Refused, admin, public_network
 
 import lab
+import neutron_lab
 
 
 class Refusals(Case):
@@ -31,6 +32,21 @@ class Refusals(Case):
         with self.refused("8 subnets"):
             self.subnet(network, "10.0.8.0/24")
         self.assertEqual(len(self.tenant.list("subnet", network_id=network["id"])), 8)
+
+    def test_address_group_that_outgrows_the_sets_and_the_rules(self):
+        addresses = self.tenant.create("address_group")
+        group = self.group(*({"port": port, "remote_address_group_id": addresses["id"]} for port in (1, 3, 5)))
+        # Neutron's API would take minutes for these.
+        own = f"address_associations WHERE address_group_id = '{addresses['id']}'"
+        self.addCleanup(neutron_lab.sql, f"DELETE FROM {own}")
+        rows = ",".join(f"('{addresses['id']}', '10.{n // 256}.{n % 256}.1/32')" for n in range(50_000))
+        neutron_lab.sql(f"INSERT INTO address_associations (address_group_id, address) VALUES {rows}")
+        self.boot(self.network("10.0.0.0/24"), "fab1", security_groups=[group["id"]])
+        self.assertEqual([kind for kind, _ in neutron_lab.stored(self.tenant.domain)].count("AddressSet"), 5)
+        self.rule(group, 7, remote_address_group_id=addresses["id"])
+        with self.refused("security group rules"):
+            self.tenant.act("address_group", addresses, "add_addresses", addresses=["10.255.0.1/32"])
+        self.assertEqual(int(neutron_lab.sql(f"SELECT COUNT(*) FROM {own}")), 50_000)
 
     def test_ports(self):
         network = self.network("10.0.0.0/24")

@@ -2,6 +2,8 @@
 
 from case import Case
 
+import lab
+import neutron_lab
 from neutron_lab import eventually
 
 
@@ -59,16 +61,45 @@ class Security(Case):
 
     def test_remote_address_group(self):
         client = self.boot(self.lan, "fab1")
-        # Enough for several policies.
+        # Enough for several policies below cluster version 8.
         others = [f"10.50.{number // 100}.{number % 100 * 2}/32" for number in range(700)]
-        addresses = self.tenant.create("address_group", addresses=others)
+        addresses = self.tenant.create("address_group", addresses=[*others, f"{client.v6}/128"])
         group = self.group({"remote_address_group_id": addresses["id"]})
         server = self.boot(self.lan, "fab2", security_groups=[group["id"]])
         self.assertIsNone(client.seen_by(server, server.v4))
         self.tenant.act("address_group", addresses, "add_addresses", addresses=[f"{client.v4}/32"])
         self.assert_reaches(client, server, server.v4)
+        self.assertIsNone(client.seen_by(server, server.v6))
+        self.rule(group, ethertype="IPv6", remote_address_group_id=addresses["id"])
+        self.assert_reaches(client, server, server.v6)
         self.tenant.act("address_group", addresses, "remove_addresses", addresses=[f"{client.v4}/32"])
         self.assert_blocked(client, server, server.v4)
+
+    def test_shared_address_group_is_a_set_in_each_domain_that_uses_it(self):
+        owner, user = self.tenant, self.new_tenant()
+        addresses = owner.create("address_group", addresses=["10.1.0.0/16"])
+        share = {"object_type": "address_group", "object_id": addresses["id"], "action": "access_as_shared"}
+        owner.request("POST", "/rbac-policies", {"rbac_policy": share | {"target_tenant": user.project_id}})
+        for tenant in owner, user:
+            self.tenant = tenant
+            group = self.group()
+            rule = self.rule(group, remote_address_group_id=addresses["id"])
+            self.bind(self.port(self.network("10.0.1.0/24"), security_groups=[group["id"]]), "fab1")
+
+        def sets():
+            objects = [it for tenant in (owner, user) for it in neutron_lab.stored(tenant.domain).values()]
+            return [it["spec"]["cidrs"] for it in objects if it["kind"] == "AddressSet"]
+
+        eventually(sets, [["10.1.0.0/16"]] * 2)
+        owner.act("address_group", addresses, "add_addresses", addresses=["10.3.0.0/16"])
+        both = ["10.1.0.0/16", "10.3.0.0/16"]
+        eventually(sets, [both] * 2)
+        lab.fabricctl(f"delete addresssets {user.domain}/{addresses['id']}-v4-0 --cascade")
+        eventually(sets, [both] * 2)
+        user.delete("security_group_rule", rule)
+        eventually(sets, [both])
+        owner.act("address_group", addresses, "remove_addresses", addresses=both)
+        eventually(sets, [])
 
     def test_port_security(self):
         client = self.boot(self.lan, "fab1")

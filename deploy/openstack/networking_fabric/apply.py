@@ -11,7 +11,17 @@ from .client import Node, RefusedError
 from .mirror import Contents
 from .names import Key, Objects, Spec
 
-DELETION_ORDER = ("FloatingIP", "LoadBalancer", "Gateway", "Chain", "Endpoint", "SecurityPolicy", "Router", "Network")
+DELETION_ORDER = (
+    "FloatingIP",
+    "LoadBalancer",
+    "Gateway",
+    "Chain",
+    "Endpoint",
+    "SecurityPolicy",
+    "AddressSet",
+    "Router",
+    "Network",
+)
 # The field in which other objects name one of this kind, which they cannot exist without.
 REFERENCES = {"Network": "network", "Router": "router", "Gateway": "gateway", "Endpoint": "parent"}
 # The lists in which each item grants access.
@@ -86,6 +96,8 @@ class _Attempt:
     prune: bool = True
 
     def run(self) -> Outcome:
+        for key in [key for key in self.refused if key.kind == "AddressSet"]:
+            self._leave_out(key, self.refused[key])
         while True:
             keys = list(self.objects)
             request = {"owner": self.owner, "prune": self.prune, "objects": [self._manifest(key) for key in keys]}
@@ -131,6 +143,10 @@ class _Attempt:
         if reference := REFERENCES.get(key.kind):
             for other in [other for other, spec in self.objects.items() if _referenced(spec, reference) == key.name]:
                 self._leave_out(other, f"its {reference} {key.name} was refused")
+        elif key.kind == "AddressSet":
+            for other in [other for other in self.objects if other.kind == "SecurityPolicy"]:
+                if key in policies.sets_of(self.objects[other]):
+                    self._leave_out(other, f"its address set {key.name} was refused")
 
     def _delete_singly(self) -> None:
         """Replaces pruning, which fails as a whole if someone else's object needs one of the driver's."""

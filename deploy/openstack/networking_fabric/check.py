@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from importlib import metadata
 
-from . import database, limits, policies, routed
+from . import config, database, limits, policies, routed
 from .database import Session
 from .model import Project, Settings
 from .names import LABEL, node_name
@@ -55,7 +55,8 @@ def resources(session: Session, settings: Settings) -> Iterator[str]:
         yield from (f"{resource_id}: {reason}" for (resource_id,) in database.rows(session, query))
     for project_id in sorted(database.project_ids(session)):
         project = database.read_project(session, project_id)
-        for problem in limits.problems(project, settings, routed.ipv4_elsewhere(session, project_id)):
+        elsewhere = routed.ipv4_elsewhere(session, project_id)
+        for problem in limits.problems(project, settings, elsewhere, config.has_address_sets):
             yield f"{', '.join(sorted(problem.ids)[:IDS_SHOWN])}: {problem.reason}"
         yield from _refused_by_other_hooks(project, settings)
 

@@ -1,11 +1,13 @@
 """The options in the section [fabric] of ml2_conf.ini."""
 
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
 from oslo_config import cfg, types
 
-from .client import Node, tls_context
+from . import address_sets
+from .client import Node, UnavailableError, tls_context
 from .model import Settings
 from .names import LABEL
 
@@ -100,6 +102,15 @@ def nodes() -> list[Node]:
         raise ValueError("[fabric] urls with https need a cert_file")
     tls = tls_context(options.cert_file, options.key_file, options.ca_file) if options.cert_file else None
     return [Node(url, tls) for url in options.urls]
+
+
+def has_address_sets() -> bool:
+    """False if no node can be asked, as in a check before the certificate exists."""
+    with suppress(ValueError, OSError):
+        for node in nodes():
+            with suppress(UnavailableError):
+                return node.cluster_version() >= address_sets.CLUSTER_VERSION
+    return False
 
 
 def repair_interval() -> int:

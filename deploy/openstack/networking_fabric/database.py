@@ -12,6 +12,7 @@ import sqlalchemy
 from neutron_lib import constants
 
 from .model import (
+    AddressGroup,
     AddressPair,
     BandwidthLimit,
     DhcpOption,
@@ -99,16 +100,16 @@ def reset_floating_ip_status(session: Session, floating_id: str) -> None:
     session.execute(sqlalchemy.text("UPDATE floatingips SET status = 'DOWN' WHERE id = :id"), {"id": floating_id})
 
 
-def rule_of(fields: Any, group_prefixes: tuple[Prefix, ...] | None = None) -> Rule:
+def rule_of(fields: Any, address_group: AddressGroup | None = None) -> Rule:
     """Converts a mapping with Neutron's fields of a rule."""
     version = 4 if fields["ethertype"] == constants.IPv4 else 6
     name = str(fields["protocol"] or "any").lower()
     protocol = None if name in ("any", "ip", "0") else int(constants.IP_PROTOCOL_MAP.get(name, name))
     if version == 6 and protocol == constants.PROTO_NUM_ICMP:
         protocol = constants.PROTO_NUM_IPV6_ICMP
-    prefixes = (_prefix(str(fields["remote_ip_prefix"])),) if fields["remote_ip_prefix"] else group_prefixes
+    prefix = _prefix(str(fields["remote_ip_prefix"])) if fields["remote_ip_prefix"] else None
     low, high = fields.get("port_range_min"), fields.get("port_range_max")
-    return Rule(fields["direction"], version, protocol, low, high, fields["remote_group_id"], prefixes)
+    return Rule(fields["direction"], version, protocol, low, high, fields["remote_group_id"], prefix, address_group)
 
 
 def _prefix(text: str) -> Prefix:
@@ -239,9 +240,10 @@ def _rules(session: Session, group_ids: list[str]) -> dict[str, list[Rule]]:
     query = "SELECT address_group_id, address FROM address_associations WHERE address_group_id IN :ids"
     for group_id, address in rows(session, query, ids=[group_id for group_id in prefixes if group_id]):
         prefixes[group_id].append(_prefix(address))
+    groups = {group_id: AddressGroup(group_id, tuple(own)) for group_id, own in prefixes.items() if group_id}
     rules: dict[str, list[Rule]] = {}
     for row in found:
-        remote = tuple(prefixes[row.remote_address_group_id]) if row.remote_address_group_id else None
+        remote = groups.get(row.remote_address_group_id)
         rules.setdefault(row.security_group_id, []).append(rule_of(row._mapping, remote))
     return rules
 

@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from . import endpoints, policies
+from . import address_sets, endpoints, policies
 from .apply import Outcome, amend, apply
 from .client import Node, RefusedError
 from .mirror import Contents
@@ -43,7 +43,8 @@ class AppliedDomain:
         last, self._digests = self._digests, {}
         if self._cluster_version < RECENT_VERSION:
             self._cluster_version = node.cluster_version()
-        rendered = self._supported(render(project, self._settings))
+        has_sets = self._cluster_version >= address_sets.CLUSTER_VERSION
+        rendered = self._supported(render(project, self._settings, has_sets))
         digests, owner, outcome = _digests(rendered), self._settings.owner, None
         if self._is_trusted(stored) and last and last.keys() <= digests.keys() and not self.outcome.refused:
             changed = {key: rendered[key] for key, digest in digests.items() if last.get(key) != digest}

@@ -51,6 +51,7 @@ def check(context: Any, query: str, resource_id: str, changed: set[str], port_id
 def check_project(session: Session, project_id: str, changed: set[str], port_ids: Collection[str] | None = ()) -> None:
     project = database.read_project(session, project_id, port_ids)
     elsewhere = routed.ipv4_elsewhere(session, project_id) if changed & project.routers.keys() else []
-    for problem in limits.problems(project, config.settings(), elsewhere):
+    has_sets = config.has_address_sets if changed & project.rules.keys() else lambda: True
+    for problem in limits.problems(project, config.settings(), elsewhere, has_sets):
         if problem.ids & changed:
             raise UnsupportedByFabric(reason=problem.reason)

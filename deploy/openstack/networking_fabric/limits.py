@@ -1,6 +1,6 @@
 """Finds what Fabric cannot do in a project, so that Neutron's API can refuse the change that introduces it."""
 
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Sized
 from dataclasses import dataclass
 from ipaddress import ip_network
 from itertools import combinations, product
@@ -23,7 +23,12 @@ class Problem:
     reason: str
 
 
-def problems(project: Project, settings: Settings, routed_elsewhere: Iterable[Prefix] = ()) -> Iterator[Problem]:
+def problems(
+    project: Project,
+    settings: Settings,
+    routed_elsewhere: Iterable[Prefix] = (),
+    has_sets: Callable[[], bool] = lambda: True,
+) -> Iterator[Problem]:
     """`routed_elsewhere` has the IPv4 prefixes that other projects' routers leave untranslated."""
     for network in project.networks.values():
         yield from _network_and_subnets(network, project, settings)
@@ -39,7 +44,7 @@ def problems(project: Project, settings: Settings, routed_elsewhere: Iterable[Pr
         yield from _blame([router.id], _gateway(router, project, settings))
         yield from _overlaps(router, project, taken)
         yield from _blame([router.id], _forwardings(router, project))
-    yield from _blame(project.rules, _rule_count(project))
+    yield from _blame(project.rules, _rule_count(project, has_sets))
 
 
 def _blame(ids: Iterable[str], reasons: Iterable[str]) -> Iterator[Problem]:
@@ -236,7 +241,9 @@ def _overlaps(router: Router, project: Project, routed_elsewhere: list[Prefix]) 
                 yield Problem(frozenset([router.id]), reason)
 
 
-def _rule_count(project: Project) -> Iterator[str]:
-    if policies.excess(policies.render(project.rules, project.connected_ports(), project.provider_ids())):
+def _rule_count(project: Project, has_sets: Callable[[], bool]) -> Iterator[str]:
+    objects = policies.render(project.rules, project.connected_ports(), project.provider_ids())
+    # `has_sets` asks Fabric, so it is called only if the answer matters.
+    if policies.excess(objects, has_sets=False) and (policies.excess(objects) or not has_sets()):
         limit = policies.DOMAIN_RULES
         yield f"the limit is {limit} security group rules on a project's networks, counting each remote prefix"

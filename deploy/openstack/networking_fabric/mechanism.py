@@ -53,6 +53,8 @@ class FabricMechanismDriver(api.MechanismDriver):
             (_segment_created, resources.SEGMENT, events.PRECOMMIT_CREATE),
         ):
             registry.subscribe(callback, resource, event)
+        # Callbacks of one priority share `cancellable`, so this one needs its own.
+        registry.subscribe(_check_addresses, resources.ADDRESS_GROUP, events.AFTER_UPDATE, priority=1, cancellable=True)
         # ML2 calls no driver when Nova adds or deletes the inactive binding of a migration.
         for event in ("after_insert", "after_delete"):
             sqlalchemy.event.listen(models.PortBinding, event, _binding_changed)
@@ -181,6 +183,20 @@ def _rule_created(*_: Any, payload: Any) -> None:
 
 def _rule_deleted(*_: Any, payload: Any) -> None:
     hooks.mark(payload.context, hooks.SECURITY_GROUP, payload.metadata["security_group_id"])
+
+
+def _check_addresses(_resource: str, _event: str, plugin: Any, payload: Any) -> None:
+    """Neutron has no hook before it commits added addresses, so a refusal must remove them again."""
+    before, after = (set(state["addresses"]) for state in payload.states)
+    if added := after - before:
+        query = "SELECT security_group_id FROM securitygrouprules WHERE remote_address_group_id = :id"
+        with tables.reading() as session:
+            group_ids = {group_id for (group_id,) in database.rows(session, query, id=payload.resource_id)}
+        try:
+            hooks.check(payload.context, hooks.ADDRESS_GROUP, payload.resource_id, group_ids, port_ids=None)
+        except UnsupportedByFabric:
+            plugin.remove_addresses(payload.context, payload.resource_id, {"addresses": list(added)})
+            raise
 
 
 def _address_group_changed(*_: Any, payload: Any) -> None:

@@ -212,6 +212,12 @@ class ForwardingIP:
 
 
 @dataclass(frozen=True)
+class AddressGroup:
+    id: str
+    prefixes: tuple[Prefix, ...] = field(hash=False)
+
+
+@dataclass(frozen=True)
 class Rule:
     """A security group rule. For ICMP, `low` and `high` are the type and the code."""
 
@@ -221,8 +227,8 @@ class Rule:
     low: int | None = None
     high: int | None = None
     remote_group_id: str | None = None
-    # None matches any address.
-    remote_prefixes: tuple[Prefix, ...] | None = None
+    remote_prefix: Prefix | None = None
+    address_group: AddressGroup | None = None
 
 
 @dataclass

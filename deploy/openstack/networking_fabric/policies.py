@@ -3,16 +3,17 @@
 import json
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
+from ipaddress import ip_network
 from itertools import accumulate
 
-from .model import Port, Prefix, Rule
+from . import address_sets
+from .address_sets import Sets
+from .model import Port, Rule
 from .names import Key, Objects, Spec
 
 ICMP = {4: 1, 6: 58}
 PROTOCOLS_WITH_PORTS = {6: "tcp", 17: "udp", 132: "sctp"}
 ANYWHERE = {4: "0.0.0.0/0", 6: "::/0"}
-IPV4_MAPPED = IPv6Network("::ffff:0:0/96")
 UNFILTERED = "no-port-security"
 CIDRS_PER_RULE = 64
 DOMAIN_RULES = 120_000
@@ -24,11 +25,14 @@ def labels(port: Port) -> dict[str, str]:
     return {_label(group_id): "" for group_id in port.group_ids} if port.port_security else {UNFILTERED: ""}
 
 
-def render(rules: dict[str, list[Rule]], ports: list[Port], provider_ids: Collection[str] = ()) -> Objects:
+def render(
+    rules: dict[str, list[Rule]], ports: list[Port], provider_ids: Collection[str], has_sets: bool = True
+) -> Objects:
     members = _members(ports)
-    objects: Objects = {}
+    sets = address_sets.render(rule for group_id in members for rule in rules.get(group_id, [])) if has_sets else {}
+    objects = {key: spec for parts in sets.values() for key, spec in parts.items()}
     for group_id in members:
-        entries = _entries(rules.get(group_id, []), members[group_id], members, provider_ids)
+        entries = _entries(rules.get(group_id, []), members[group_id], members, provider_ids, sets)
         for number, spec in enumerate(_split(entries)):
             objects[Key("SecurityPolicy", f"{group_id}-{number}")] = {"appliesTo": _selector(_label(group_id)), **spec}
     if not all(port.port_security for port in ports):
@@ -51,11 +55,16 @@ def listed_groups(rules: dict[str, list[Rule]], ports: list[Port], provider_ids:
     return listed
 
 
-def excess(objects: Objects) -> list[Key]:
+def excess(objects: Objects, has_sets: bool = True) -> list[Key]:
     """The policies beyond the domain's limit of rules. They are the last ones of the largest groups."""
     keys = sorted((key for key in objects if key.kind == "SecurityPolicy"), key=_number)
-    totals = accumulate(_rule_count(objects[key]) for key in keys)
+    totals = accumulate(_rule_count(objects[key], objects, has_sets) for key in keys)
     return [key for key, total in zip(keys, totals, strict=True) if total > DOMAIN_RULES]
+
+
+def sets_of(spec: Spec) -> list[Key]:
+    """The AddressSets that a policy names, once for each rule."""
+    return [Key("AddressSet", name) for peer in _peers(spec) for name in peer.get("addressSets", [])]
 
 
 def unsupported(rule: Rule) -> str | None:
@@ -83,9 +92,13 @@ def _number(key: Key) -> int:
     return 0 if key.name == UNFILTERED else int(key.name.rpartition("-")[2])
 
 
-def _rule_count(spec: Spec) -> int:
-    entries = [*spec.get("ingress", []), *spec.get("egress", [])]
-    return sum(len(entry.get("from", entry.get("to", {})).get("cidrs", [None])) for entry in entries)
+def _rule_count(spec: Spec, objects: Objects, has_sets: bool) -> int:
+    listed = sum(len(peer.get("cidrs", [None])) for peer in _peers(spec) if "addressSets" not in peer)
+    return listed + sum(1 if has_sets else len(objects[key]["cidrs"]) for key in sets_of(spec))
+
+
+def _peers(spec: Spec) -> list[Spec]:
+    return [entry.get("from", entry.get("to", {})) for entry in (*spec.get("ingress", []), *spec.get("egress", []))]
 
 
 def _label(group_id: str) -> str:
@@ -97,7 +110,7 @@ def _selector(label: str) -> Spec:
 
 
 def _entries(
-    rules: list[Rule], own: list[Port], members: dict[str, list[Port]], provider_ids: Collection[str]
+    rules: list[Rule], own: list[Port], members: dict[str, list[Port]], provider_ids: Collection[str], sets: Sets
 ) -> Iterator[tuple[str, Spec]]:
     """Each Fabric rule with its direction."""
     supported = dict.fromkeys(rule for rule in rules if not unsupported(rule))
@@ -108,7 +121,9 @@ def _entries(
             # A selector matches both families, so it can only stand for a pair of rules.
             peers = [{"selector": _selector(_label(rule.remote_group_id))}] if rule.version == 4 else []
             listed = _unlabelled(own, listed, provider_ids)
-        cidrs = _cidrs(rule, listed)
+        if parts := sets.get((rule.address_group, rule.version)):
+            peers = [{"addressSets": [key.name for key in parts]}]
+        cidrs = [] if parts else _cidrs(rule, listed)
         peers += [{"cidrs": cidrs[start : start + CIDRS_PER_RULE]} for start in range(0, len(cidrs), CIDRS_PER_RULE)]
         side = "from" if rule.direction == "ingress" else "to"
         for peer in peers:
@@ -123,20 +138,17 @@ def _other_family(rule: Rule) -> Rule:
 
 
 def _cidrs(rule: Rule, ports: list[Port]) -> list[str]:
-    prefixes: list[Prefix]
     if rule.remote_group_id:
         prefixes = [ip_network(address) for port in ports for address in port.addresses]
         # A wider pair, such as 0.0.0.0/0, would admit everyone who has an address in it.
         prefixes += [pair.prefix for port in ports for pair in port.pairs if pair.prefix.num_addresses == 1]
-    elif rule.remote_prefixes is not None:
-        prefixes = list(rule.remote_prefixes)
+    elif rule.address_group:
+        prefixes = list(rule.address_group.prefixes)
+    elif rule.remote_prefix:
+        prefixes = [rule.remote_prefix]
     else:
         return [ANYWHERE[rule.version]]
-    if rule.version == 4:
-        return [str(prefix) for prefix in collapse_addresses(it for it in prefixes if isinstance(it, IPv4Network))]
-    # IPv4-mapped addresses never appear in packets, and Fabric refuses them.
-    usable = (it for it in prefixes if isinstance(it, IPv6Network) and not it.subnet_of(IPV4_MAPPED))
-    return [str(prefix) for prefix in collapse_addresses(usable)]
+    return address_sets.cidrs(prefixes, rule.version)
 
 
 def _traffic(rule: Rule) -> Spec:

@@ -3,6 +3,7 @@
 from ipaddress import ip_address, ip_network
 
 from networking_fabric.model import (
+    AddressGroup,
     FloatingIP,
     GatewayPort,
     Network,
@@ -33,6 +34,10 @@ def subnet(name: str, cidr: str) -> Subnet:
 
 def route(prefix: str, via: str) -> Route:
     return Route(ip_network(prefix), ip_address(via))
+
+
+def address_group(name: str, *cidrs: str) -> AddressGroup:
+    return AddressGroup(name, tuple(map(ip_network, cidrs)))
 
 
 def port(name: str, *addresses: str) -> Port:

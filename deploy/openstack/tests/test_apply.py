@@ -65,6 +65,13 @@ class Apply(unittest.TestCase):
             self.assertEqual(set(node.run(RENDERED, stored).refused), {LAN, WEB})
             self.assertEqual(set(node.applied), {DOMAIN})
 
+    def test_refused_or_foreign_address_set_takes_its_policies_along(self) -> None:
+        offices, policy = Key("AddressSet", "offices"), Key("SecurityPolicy", "web-0")
+        rendered: Objects = {offices: {"cidrs": []}, policy: {"egress": [{"to": {"addressSets": ["offices"]}}]}}
+        for node, owner in ((FakeNode(lambda spec: "cidrs" in spec), "neutron"), (FakeNode(), "other")):
+            self.assertEqual(set(node.run(rendered, OWN | {offices: Stored("v1", owner)}).refused), {offices, policy})
+            self.assertEqual(set(node.applied), {DOMAIN})
+
     def test_refused_domain_is_an_error(self) -> None:
         with self.assertRaises(RefusedError):
             FakeNode(lambda spec: "defaultPolicy" in spec).run(RENDERED, OWN)

@@ -64,3 +64,11 @@ class Domain(unittest.TestCase):
             cluster = FakeCluster(version)
             self.domain.apply_all(cast(Node, cluster), self.project, {})
             self.assertEqual(cluster.objects[Key("Endpoint", example.PORT_ID)].get("hostname"), expected)
+
+    def test_address_groups_become_sets_once_the_cluster_accepts_them(self) -> None:
+        self.project.rules["web"] = [Rule("ingress", 4, address_group=example.address_group("a", "10.1.0.0/16"))]
+        for version, peer in ((7, {"cidrs": ["10.1.0.0/16"]}), (8, {"addressSets": ["a-v4-0"]})):
+            cluster = FakeCluster(version)
+            self.domain.apply_all(cast(Node, cluster), self.project, {})
+            self.assertEqual(cluster.objects[Key("SecurityPolicy", "web-0")]["ingress"][0]["from"], peer)
+            self.assertEqual(Key("AddressSet", "a-v4-0") in cluster.objects, version == 8)

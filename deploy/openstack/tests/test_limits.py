@@ -133,8 +133,15 @@ class Limits(unittest.TestCase):
 
     def test_rule_count(self) -> None:
         prefixes = tuple(ip_network(f"fd00:{number:x}::/64") for number in range(1, 5))
-        self.project.rules["web"] = [Rule("ingress", 6, remote_prefixes=prefixes)]
+        self.project.rules["web"] = [Rule("ingress", 6, remote_prefix=prefix) for prefix in prefixes]
         self.enterContext(mock.patch.object(policies, "DOMAIN_RULES", 4))
         self.assertEqual(self.reasons("web"), "")
         self.project.rules["web"].append(Rule("egress", 4))
         self.assertIn("security group rules", self.reasons("web"))
+
+    def test_address_group_counts_once_if_the_cluster_has_sets(self) -> None:
+        group = example.address_group("offices", "10.1.0.0/16", "10.3.0.0/16")
+        self.project.rules["web"] = [Rule("ingress", 4, address_group=group)]
+        self.enterContext(mock.patch.object(policies, "DOMAIN_RULES", 1))
+        self.assertEqual(self.reasons("web"), "")
+        self.assertTrue(list(limits.problems(self.project, SETTINGS, has_sets=lambda: False)))

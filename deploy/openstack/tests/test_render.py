@@ -2,8 +2,10 @@ import json
 import unittest
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
+from unittest import mock
 
-from networking_fabric.model import AddressPair, Rule
+from networking_fabric import address_sets
+from networking_fabric.model import AddressGroup, AddressPair, Rule
 from networking_fabric.names import LABEL, Key, Spec, domain_name, node_name
 from networking_fabric.render import render
 
@@ -153,12 +155,22 @@ class Render(unittest.TestCase):
         (entry,) = self.ingress(Rule("ingress", 4, remote_group_id="web"))
         self.assertEqual(entry["from"], {"cidrs": ["10.0.0.11/32", "10.0.0.100/32"]})
 
+    def test_address_groups_are_split_by_family_and_size_until_the_domain_is_full(self) -> None:
+        self.enterContext(mock.patch.multiple(address_sets, SET_PREFIXES=2, DOMAIN_PREFIXES=4))
+        first = example.address_group("a", "10.1.0.0/16", "10.3.0.0/16", "10.5.0.0/16", "fd00::/8")
+        uses = (first, 4), (first, 6), (example.address_group("b", "10.7.0.0/16"), 4)
+        entries = self.ingress(*(Rule("ingress", version, address_group=group) for group, version in uses))
+        peers = [{"addressSets": ["a-v4-0", "a-v4-1"]}, {"addressSets": ["a-v6-0"]}, {"cidrs": ["10.7.0.0/16"]}]
+        self.assertEqual([entry["from"] for entry in entries], peers)
+        sets = [self.spec("AddressSet", name)["cidrs"] for name in ("a-v4-0", "a-v4-1", "a-v6-0")]
+        self.assertEqual(sets, [["10.1.0.0/16", "10.3.0.0/16"], ["10.5.0.0/16"], ["fd00::/8"]])
+
     def test_rules_that_match_nothing_allow_nothing(self) -> None:
         rules = [
             Rule("ingress", 4, remote_group_id="empty"),
-            Rule("ingress", 4, remote_prefixes=()),
-            Rule("ingress", 4, remote_prefixes=(ip_network("fd00::/8"),)),
-            Rule("ingress", 6, remote_prefixes=(ip_network("::ffff:0:0/96"),)),
+            Rule("ingress", 4, address_group=example.address_group("empty")),
+            Rule("ingress", 4, address_group=example.address_group("v6", "fd00::/8")),
+            Rule("ingress", 6, remote_prefix=ip_network("::ffff:0:0/96")),
             Rule("ingress", 4, 33, 80, 80),
         ]
         self.assertEqual(self.ingress(*rules), [])
@@ -175,7 +187,8 @@ class Render(unittest.TestCase):
     def test_large_group_is_split_within_the_limits_of_a_policy(self) -> None:
         prefixes = tuple(ip_network(f"fd00:{number:x}::1/128") for number in range(1, 2001))
         rules = [Rule("ingress", 6, 6, number, number) for number in range(1, 601)]
-        entries = self.ingress(Rule("ingress", 6, remote_prefixes=prefixes), *rules)
+        self.enterContext(mock.patch.object(address_sets, "DOMAIN_SETS", 0))
+        entries = self.ingress(Rule("ingress", 6, address_group=AddressGroup("large", prefixes)), *rules)
         self.assertEqual(sum(len(entry["from"]["cidrs"]) for entry in entries), 2600)
         self.assertEqual(max(len(entry["from"]["cidrs"]) for entry in entries), 64)
         for spec in render(self.project, SETTINGS).values():
