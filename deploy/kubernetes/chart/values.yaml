@@ -20,7 +20,7 @@ domain:
   name: k8s
   # With false, you apply the domain yourself, and the subnets only select the address families.
   create: true
-  # The Domain's spec, such as {encryption: required}.
+  # The Domain's spec, such as {encryption: required, trafficHistory: 14d}.
   spec: {}
   # Further Networks on the router, such as {vms: {subnets: [10.1.0.0/24], dhcp: true}}.
   networks: {}
