@@ -5,7 +5,7 @@ set -euo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for part in say toolchain state net daemon demo outside chain encryption fault vm openstack openstack/{config,servers,nova,image,octavia,ovn,demo} \
-    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{chart,config,reference,servers,demo} vlan vlan/demo; do
+    bgp bgp/{config,daemons,demo} kubernetes kubernetes/{chart,config,reference,servers,demo} vlan vlan/demo segment/demo; do
     # shellcheck source=/dev/null
     source "$repo/deploy/lab/$part.sh"
 done
@@ -57,6 +57,8 @@ usage: lab.sh [--id LAB] COMMAND
                                           add a machine to the hosts' switch
   vlan tag NAME INTERFACE VLAN            make an interface of a machine or workload send and accept only that tag
   vlan exec NAME -- CMD…                  run CMD in a machine's namespace
+  segment                                 record the traffic of an open three-tier application, and allow only that;
+                                          uses the lab if it is up, otherwise a temporary one
   exec HOST -- CMD…                       run CMD in the host's namespace, FABRIC_API set, our binaries on the path
   workload NAME -- CMD…                   run CMD in a workload's namespace (red-web-1, …), or in "outside"
   attach HOST DOMAIN/ENDPOINT             make a workload DOMAIN-ENDPOINT on the host, for an endpoint that was applied;
@@ -184,7 +186,7 @@ make_hosts() {
 
 lab_down() {
     local name host
-    stop_nginx
+    stop_demo_servers
     stop_servers '*'
     end_all_routing
     remove_kubernetes
@@ -277,7 +279,7 @@ main() {
     command=$1
     shift
     case $command in
-        up | vm | openstack | bgp | kubernetes | vlan) ;;
+        up | vm | openstack | bgp | kubernetes | vlan | segment) ;;
         exec | workload | attach | kill | stop | off | start | cut | loss | heal | list | down) need_root "$0" && need_lab ;;
         *) usage >&2 && usage_error "unknown command $command" ;;
     esac

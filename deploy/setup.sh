@@ -26,6 +26,7 @@ usage: setup.sh [--for GROUP]…
   lab      always installed: the compilers, and the tools of deploy/lab.sh
   vm       for deploy/lab.sh vm: QEMU, BusyBox
   bgp      for deploy/lab.sh bgp and tests/bgp: FRR and BIRD without their system services
+  segment  for deploy/lab.sh segment: dnsmasq, dig, socat, Redis without its system service
   libvirt  for tests/libvirt: the group vm, libvirtd without its system service
   incus    for tests/incus: the group vm, mmdebstrap, ssh
   nics     for tests/nics: the group vm, Wireshark, ethtool
@@ -59,6 +60,7 @@ readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsp
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a BGP=(frr frr-pythontools bird2 python3)
+readonly -a SEGMENT=(redis-server dnsmasq-base bind9-dnsutils socat)
 readonly -a LIBVIRT=(libvirt-daemon libvirt-clients libxml2-utils)
 readonly -a NICS=(tshark ethtool)
 readonly -a RUNTIMES=(containerd runc busybox-static bind9-dnsutils)
@@ -246,12 +248,12 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | bgp | runtimes | kubernetes | package | image | ansible | bench) groups[$2]=1 ;;
+                    lab | vm | bgp | segment | runtimes | kubernetes | package | image | ansible | bench) groups[$2]=1 ;;
                     libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     nova) groups+=([nova]=1 [openstack]=1 [libvirt]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, image, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, segment, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, image, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -292,6 +294,10 @@ main() {
         packages+=("${BGP[@]}")
         mask_units frr frr.service
         mask_units bird2 bird.service
+    fi
+    if [[ -n ${groups[segment]:-} ]]; then
+        packages+=("${SEGMENT[@]}")
+        mask_units redis-server redis-server.service
     fi
     if [[ -n ${groups[nova]:-} ]]; then
         packages+=("${NOVA[@]}")

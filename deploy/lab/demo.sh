@@ -55,6 +55,20 @@ attach_demo() {
     attach blue db-1 fab1
 }
 
+# after_demo SUGGESTED-COMMAND: the EXIT trap of a demo that may have made a temporary lab.
+after_demo() {
+    local status=$?
+    undisturbed
+    set +e
+    ((status == 0)) || show_logs
+    if [[ -n $temporary_lab ]] && { ((status == 0)) || [[ -z ${FABRIC_KEEP:-} ]]; }; then
+        lab_down
+    else
+        say "the lab keeps running. Try: $(script) $1"
+    fi
+    exit "$status"
+}
+
 # check WORDS… -- COMMAND…: prints the outcome; failures are remembered.
 check() {
     local words=()

@@ -40,7 +40,8 @@ plug_outside() {
     ip -n "$(namespace "$1")" link set ext0 up
 }
 
-# start_nginx NAME: serves a page with that name and the client's address, and the file `download` of its folder, over HTTP and HTTPS.
+# start_nginx NAME [DIRECTIVE]: serves a page with that name and the client's address, and the file `download` of its folder,
+# over HTTP and HTTPS.
 start_nginx() {
     local dir
     dir=$(state)/nginx/$1
@@ -62,18 +63,27 @@ http {
         listen 443 ssl;
         location / { return 200 "$1 sees \$remote_addr\n"; }
         location = /download { root .; }
+        ${2:-}
     }
 }
 CONF
-    setsid nsenter --net="/run/netns/$(namespace "$1")" nginx -p "$dir" -c nginx.conf </dev/null >"$dir/log" 2>&1 9>&- &
-    process "$!" >"$dir/pid" || die "nginx did not start: $(<"$dir/log")"
+    start_demo_server nginx "$1" nginx -p "$dir" -c nginx.conf
+}
+
+# start_demo_server nginx|segment NAME COMMAND…: runs it in the namespace NAME until the lab is removed.
+start_demo_server() {
+    local dir
+    dir=$(state)/$1/$2
+    mkdir -p "$dir"
+    setsid nsenter --net="/run/netns/$(namespace "$2")" "${@:3}" </dev/null >"$dir/log" 2>&1 9>&- &
+    process "$!" >"$dir/pid" || die "the server of $2 did not start: $(<"$dir/log")"
     disown
 }
 
-stop_nginx() {
+stop_demo_servers() {
     local dir
-    for dir in "$(state)"/nginx/*; do
-        end_daemon "nginx/${dir##*/}" KILL
+    for dir in "$(state)"/{nginx,segment}/*; do
+        end_daemon "${dir#"$(state)"/}" KILL
     done
 }
 

@@ -5,6 +5,7 @@
 #   workloads   name domain endpoint host, one a line         bin        folder of the binaries
 #   list.json   answer of `list -o json`                      fabK/      config.toml data/ bpf/ api.sock log pid bin
 #   nginx/NAME/ a web server of the demo: nginx.conf log pid
+#   segment/    policy.yaml; NAME/log and NAME/pid of that demo's other servers
 #   routing/NAME/ a routing daemon: frr.conf or bird.conf, PROGRAM/log, PROGRAM/pid
 #   kubernetes/ kubeconfigs; NAME/log and NAME/pid of each server, controller and node
 #

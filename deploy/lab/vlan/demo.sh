@@ -11,7 +11,7 @@ vlan_demo() {
     ! exists campus-web || die "lab '$lab_id' has run this demo already; remove it with: $(script) down"
     [[ -n $temporary_lab ]] || { need_daemon fab1 && need_daemon fab2; }
     vlan_up
-    trap after_vlan_demo EXIT
+    trap 'after_demo "vlan exec desk -- curl $VLAN_DEMO_ADDRESS"' EXIT
     say "applying deploy/lab/vlan/demo.yaml on fab1"
     fabricctl fab1 apply --wait -f "$repo/deploy/lab/vlan/demo.yaml" >&2 || die "the demo's objects were refused"
     vlan_machine desk 120 10.120.0.201/24
@@ -31,19 +31,6 @@ vlan_demo() {
     fabricctl fab1 flows campus --dropped --port 80 | sed 's/^/  /'
     show_move
     [[ -z $failed ]] || die "the demo did not hold; see the lines marked FAILED"
-}
-
-after_vlan_demo() {
-    local status=$?
-    undisturbed
-    set +e
-    ((status == 0)) || show_logs
-    if [[ -n $temporary_lab ]] && { ((status == 0)) || [[ -z ${FABRIC_KEEP:-} ]]; }; then
-        lab_down
-    else
-        say "the lab keeps running. Try: $(script) vlan exec desk -- curl $VLAN_DEMO_ADDRESS"
-    fi
-    exit "$status"
 }
 
 show_move() {
