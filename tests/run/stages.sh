@@ -7,7 +7,8 @@ readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansi
 # Those that need the most CPU time come first, so that in the background they end before the scenarios begin.
 readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
-    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo sites incus fuzz)
+    kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo segment/{demo,soak}
+    sites incus fuzz)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -54,6 +55,8 @@ run_ansible() { tests/ansible/namespaces.sh; }
 run_bgp_traffic() { tests/bgp/run.sh; }
 run_vlan_traffic() { tests/vlan/run.sh; }
 run_vlan_demo() { deploy/lab.sh --id "t$$-vlan" vlan; }
+run_segment_demo() { deploy/lab.sh --id "t$$-segment" segment; }
+run_segment_soak() { PYTHONPATH=tests python3 -B -m soak --learn --seconds 180; }
 run_sites() { tests/sites/run.sh; }
 run_incus() { tests/incus/run.sh; }
 run_guide() { tests/guide.sh; }

@@ -12,9 +12,9 @@ import traceback
 from contextlib import suppress
 from random import Random
 
-from . import aio, bulk, checks, guest, machine, outside
+from . import aio, bulk, checks, guest, learn, machine, outside
 from .bgp import BgpEvents, BgpTenant
-from .connections import Connection, LongConnections, outcome
+from .connections import LongConnections, try_path
 from .events import NEW_INTERFACE_SECONDS, Events
 from .load import Load
 from .recorder import Recorder
@@ -38,6 +38,9 @@ class Soak:
         self.nat_tenants = [nat_tenant(name, index, tunnel, has_bulk) for index, (name, tunnel) in enumerate(domains)]
         vlan_tenant = VlanTenant("teal", len(domains) + 1, VXLAN)
         self.tenants = [*self.nat_tenants, SameHostTenant("gray", len(domains), GENEVE), vlan_tenant]
+        self.learners = self.tenants if arguments.learn else []
+        for tenant in self.learners:
+            tenant.learns, tenant.default_policy = True, "allow"
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
         self.load = Load(self.recorder, self.paths)
@@ -58,7 +61,10 @@ class Soak:
         started = time.monotonic()
         async with asyncio.TaskGroup() as group:
             generators = [group.create_task(generator) for generator in self.load.generators()]
-            await self.run_schedule(started + self.seconds)
+            if self.learners:
+                await self.run_event("observe", lambda: asyncio.sleep(0), learn.OBSERVED_SECONDS)
+                await self.run_event("lock_down", self.lock_down, 0)
+            await self.run_schedule(time.monotonic() + self.seconds)
             await self.connections.verify(lambda _: True)
             for generator in generators:
                 generator.cancel()
@@ -78,9 +84,18 @@ class Soak:
         await aio.fabricctl(API_HOST, "encryption status --wait")
         await aio.concurrently(tenant.await_backends() for tenant in self.nat_tenants)
         await self.events.await_active()
+        await outside.start_forwarder([tenant.outside for tenant in self.nat_tenants])
+        await self.look_up_names()
         await aio.concurrently(aio.eventually(f"{path} works", lambda path=path: works(path)) for path in self.paths)
         await self.connections.reopen()
         await asyncio.sleep(NEW_INTERFACE_SECONDS)
+
+    async def look_up_names(self):
+        await aio.concurrently(tenant.look_up_outside(tenant.client) for tenant in self.nat_tenants)
+
+    async def lock_down(self):
+        for tenant in self.learners:
+            await learn.lock_down(self.recorder, tenant)
 
     async def run_schedule(self, end):
         planned = list(self.planned.items())
@@ -99,6 +114,8 @@ class Soak:
             if time.monotonic() > end - ROUND_SECONDS / 2:
                 return
             await self.run_event("power_on", self.events.power_on, slot)
+            # Only once a round, so that the answers must survive its migrations and restarts.
+            await self.look_up_names()
 
     async def run_event(self, name, event, slot):
         self.recorder.begin(name)
@@ -116,10 +133,7 @@ class Soak:
 
 
 async def works(path):
-    connection = Connection(path, reader=False)
-    error = await outcome(connection.open(), time.monotonic() + 1)
-    connection.close()
-    return not error
+    return not await try_path(path, 1)
 
 
 async def main(seed, arguments):
@@ -168,6 +182,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=1800, metavar="N", help=help_text)
     parser.add_argument("--bgp", action="store_true", help="gateways use BGP, and one network uses EVPN")
     parser.add_argument("--recover", action="store_true", help="end by losing the quorum and recovering the cluster")
+    parser.add_argument("--learn", action="store_true", help="start with open domains, and apply proposed policies")
     parser.add_argument("--no-bulk", dest="bulk", action="store_false", help="omit the 100,000 idle connections")
     help_text = "repeat only this event until the final power-off; may be given several times"
     parser.add_argument("--event", action="append", default=[], metavar="NAME", help=help_text)

@@ -27,6 +27,7 @@ class StepError(Exception):
 
 
 async def up():
+    KEPT_LOGS.mkdir(parents=True, exist_ok=True)
     os.environ.update(FABRIC_BIN=str(BINARIES))
     await lab_sh("up", "--hosts", len(HOSTS), "--empty")
     await lab_sh("vlan", "up")
@@ -35,7 +36,6 @@ async def up():
 
 async def down():
     await stop(children)
-    KEPT_LOGS.mkdir(parents=True, exist_ok=True)
     for log in lab.STATE.glob("*/log"):
         shutil.copy(log, KEPT_LOGS / f"{log.parent.name}.log")
     batch = "".join(f"netns delete {lab.netns(name)}\n" for name in namespaces)

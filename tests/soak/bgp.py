@@ -8,7 +8,7 @@ from . import aio, outside
 from .events import DWELL, MARGIN, Events
 from .guest import inner
 from .machine import Machine
-from .tenant import API_HOST, BACK, NETWORKS, PREFERRED_NODE, VXLAN, NatTenant
+from .tenant import API_HOST, BACK, NETWORKS, PREFERRED_NODE, VXLAN, NatTenant, labels
 
 VNI = 4712
 LINKS = ["up0", "up1"]
@@ -38,7 +38,7 @@ class BgpTenant(NatTenant):
         for kind, name, spec in super().objects():
             if self.metal and (kind, name) == ("Network", NETWORKS[BACK]):
                 ipv4, ipv6 = self.metal.addresses
-                evpn = dict(vteps=["192.0.2.201/32"], accept=[f"{ipv4}/32", f"{ipv6}/128"], labels=dict(role="client"))
+                evpn = dict(vteps=["192.0.2.201/32"], accept=[f"{ipv4}/32", f"{ipv6}/128"], labels=labels("client"))
                 spec |= dict(vni=VNI, evpn=evpn)
             yield kind, name, spec
 

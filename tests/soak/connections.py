@@ -120,6 +120,14 @@ class LongConnections:
         await abort_at_servers([connection for connection in connections if not connection.sock])
 
 
+async def try_path(path, seconds):
+    """Opens and closes a connection, and returns its `outcome`."""
+    connection = Connection(path, reader=False)
+    error = await outcome(connection.open(), time.monotonic() + seconds)
+    connection.close()
+    return error
+
+
 async def outcome(action, deadline):
     """Returns None if the action succeeds, and otherwise how it ended."""
     try:

@@ -16,7 +16,7 @@ from .connections import LongConnections
 from .load import DNS_TIMEOUT, HTTP_TIMEOUT, TFTP_RETRIES, TIMEOUTS, Load
 from .machine import Machine
 from .recorder import Recorder
-from .tenant import API_HOST, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path
+from .tenant import API_HOST, OTHER_HOSTS, PREFERRED_NODE, NatTenant, Path, labels
 from .vlan import VlanTenant
 
 # How long an intermediate state, such as a drained node, carries the load.
@@ -144,6 +144,7 @@ class Events:
         self.allow_new_interface(f"{tenant.name}-container")
         self.recorder.allow(causes.UNKNOWN_SENDER, [gone(tenant.name)], limit=len(aio.HOSTS) - 1)
         await cni("ADD", tenant, host, container)
+        await tenant.look_up_outside(container)
         path = Path(tenant.name, "snat", container, random.choice(tenant.outside.addresses), tenant.load)
         await self.load.burst(path)
         await self.recorder.sample()
@@ -301,7 +302,7 @@ async def is_quiet(guest):
 
 async def cni(command, tenant, host, container):
     config = dict(cniVersion="1.1.0", name=tenant.name, type="fabric-cni", api=lab.api(host))
-    config |= dict(domain=tenant.name, network="front", labels=dict(role="client"))
+    config |= dict(domain=tenant.name, network="front", labels=labels("client"))
     variables = [f"CNI_COMMAND={command}", f"CNI_CONTAINERID={container.name}", "CNI_IFNAME=eth0"]
     variables += [f"CNI_NETNS=/run/netns/{lab.netns(container.name)}", f"CNI_PATH={aio.BINARIES}"]
     await aio.run(host, "env", *variables, aio.BINARIES / "fabric-cni", stdin=json.dumps(config))

@@ -12,6 +12,7 @@ from . import aio
 # Long connections use several ports, because SNAT limits the connections per destination address and port.
 LONG_PORTS = range(8000, 8016)
 PAGE_BYTES = 4000
+DNSMASQ = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
 NGINX = """
 daemon off; master_process off; pid {files}/{name}.pid;
 events {{ worker_connections 16384; multi_accept on; }}
@@ -39,12 +40,11 @@ class Machine:
         listen = "".join(f"listen [::]:{port} ipv6only=off backlog=4096;" for port in [80, *LONG_PORTS])
         config = aio.FILES / f"{self.name}.conf"
         config.write_text(NGINX.format(files=aio.FILES, name=self.name, listen=listen))
-        dnsmasq = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts"
         # Servers must not wait behind their clients: requests would time out and sockets overflow.
         http = f"nice -n -10 nginx -c {config}"
-        dns = f"nice -n -10 {dnsmasq} --host-record=soak.test,192.0.2.99"
+        dns = f"nice -n -10 {DNSMASQ} --host-record=soak.test,192.0.2.99"
         # TFTP has its own process, because it waits for the kernel's link lock.
-        tftp = f"{dnsmasq} --port=0 --enable-tftp --quiet-tftp --tftp-root={aio.FILES}"
+        tftp = f"{DNSMASQ} --port=0 --enable-tftp --quiet-tftp --tftp-root={aio.FILES}"
         with (aio.FILES / f"{self.name}.log").open("a") as log:
             for command in http, dns, tftp:
                 self.processes.append(await aio.spawn(self.name, *command.split(), stdout=log))

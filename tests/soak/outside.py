@@ -12,12 +12,14 @@ from subprocess import DEVNULL
 import lab
 
 from . import aio
-from .machine import configure
+from .machine import DNSMASQ, configure
 
 ROUTER = "router"
 GATEWAY_NODES = ["fab1", "fab2"]
 # The host whose own addresses and routes serve the gateway in mode `host`.
 MASQUERADING_HOST = "fab3"
+# The name server that the hosts ask, on their underlay.
+FORWARDER = "192.0.2.53"
 PREFIXES = ["198.51.100.0/24", "2001:db8:f::/64"]
 
 
@@ -61,6 +63,17 @@ async def start_vpn():
     for prefix in PREFIXES:
         commands = f"route add {prefix} dev {device} table 52\nrule add ipproto tcp dport 80 table 52"
         await aio.run(MASQUERADING_HOST, "ip", "-6" if ":" in prefix else "-4", "-batch", "-", stdin=commands)
+
+
+async def start_forwarder(machines):
+    await aio.lab_sh("vlan", "machine", "forwarder", "untagged", f"{FORWARDER}/24")
+    records = [f"--host-record={dns_name(machine)},{','.join(machine.addresses)}" for machine in machines]
+    await aio.spawn("forwarder", *DNSMASQ.split(), "--local-ttl=0", *records, stdout=DEVNULL)
+    await aio.eventually("the forwarder listens", lambda: aio.run("forwarder", "ss", "-Hlnu"))
+
+
+def dns_name(machine):
+    return f"{machine.name}.soak.test"
 
 
 async def add_bridge(name, number, addresses):

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass
+from ipaddress import ip_network
 
 import lab
 
@@ -16,6 +17,7 @@ NETWORKS = {FRONT: "front", BACK: "back"}
 PREFERRED_NODE, *OTHER_HOSTS = aio.HOSTS
 # Every tenant's protected policy rejects connections to this port.
 REJECTED_PORT = 81
+ANYWHERE = dict(cidrs=outside.PREFIXES)
 METADATA_ADDRESS = "198.51.100.254"
 # This host is never restarted, so a memory leak shows in its daemon.
 API_HOST = "fab4"
@@ -55,6 +57,8 @@ class Tenant:
         self.guests = []
         self.client = self.add_guest("client", outside.MASQUERADING_HOST)
         self.policy_revision = 0
+        # If it learns, a proposal takes the place of `load_policies`.
+        self.learns, self.default_policy = False, "deny"
 
     def add_guest(self, role, host, subnet=None):
         subnet = subnet or (FRONT if role == "client" else BACK)
@@ -76,7 +80,8 @@ class Tenant:
         await aio.concurrently([outside.add_machine(self.outside), *(guest.boot() for guest in self.guests)])
 
     async def apply(self):
-        domain = dict(kind="Domain", name=self.name, spec=dict(defaultPolicy="deny", **self.tunnels))
+        settings = dict(defaultPolicy=self.default_policy, trafficHistory="1d", **self.tunnels)
+        domain = dict(kind="Domain", name=self.name, spec=settings)
         objects = [dict(kind=kind, domain=self.name, name=name, spec=spec) for kind, name, spec in self.objects()]
         await aio.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
 
@@ -87,6 +92,8 @@ class Tenant:
         for subnet, name in NETWORKS.items():
             ipv4, ipv6 = inner(subnet, 0)
             services = dict(dhcp=True, metadata=dict(address=METADATA_ADDRESS), interceptDns=self.index == 2)
+            if subnet == FRONT:
+                services["dns"] = dict(enabled=True, forwarders=[outside.FORWARDER])
             yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], **services)
         yield "Router", "core", dict(networks=list(NETWORKS.values()))
         yield "Gateway", "out", self.gateway()
@@ -96,18 +103,23 @@ class Tenant:
             yield (
                 "Endpoint",
                 guest.endpoint,
-                spec | guest.binding() | dict(labels=dict(role=guest.role), metadata=metadata),
+                spec | guest.binding() | dict(labels=labels(guest.role), metadata=metadata),
             )
-        anywhere = dict(cidrs=outside.PREFIXES)
-        egress = self.rules("to", [anywhere, dict(selector={})])
-        ingress = self.rules("from", [anywhere, dict(selector=selector("client"))])
-        servers = dict(matchExpressions=[dict(key="role", operator="NotIn", values=["client"])])
         # A booting guest's router solicitations and MLD reports would otherwise count as policy drops.
         ipv6 = [dict(action="allow", protocol="icmpv6", icmpType=number) for number in (133, 143)]
-        yield "SecurityPolicy", "everyone", dict(appliesTo={}, egress=egress + ipv6, ingress=ipv6)
+        yield "SecurityPolicy", "everyone", dict(appliesTo={}, egress=ipv6, ingress=ipv6)
         rejected = dict(action="reject", protocol="tcp", ports=[REJECTED_PORT])
         yield "SecurityPolicy", "guard", dict(appliesTo={}, protected=True, egress=[rejected])
-        yield "SecurityPolicy", "servers", dict(appliesTo=servers, ingress=ingress)
+        if not self.learns:
+            yield from self.load_policies()
+
+    def load_policies(self, clients_outside=ANYWHERE):
+        egress = self.rules("to", [clients_outside, dict(selector={})])
+        yield "SecurityPolicy", "clients", dict(appliesTo=selector("client"), egress=egress)
+        egress = self.rules("to", [ANYWHERE, dict(selector={})])
+        ingress = self.rules("from", [ANYWHERE, dict(selector=selector("client"))])
+        servers = dict(matchExpressions=[dict(key="role", operator="NotIn", values=["client"])])
+        yield "SecurityPolicy", "servers", dict(appliesTo=servers, ingress=ingress, egress=egress)
 
     def user_data(self, guest):
         return f"{guest.name} {self.policy_revision}"
@@ -161,7 +173,7 @@ class SameHostTenant(Tenant):
         nodes = dict(ports=[port | dict(nodePort=port["port"]) for port in served_ports()], nodes=dict(local=True))
         yield "LoadBalancer", "nodes", dict(addresses=inner(BACK, 102), backends=backends, **nodes)
         binding = dict(node=self.client.host, host=True, transparent=True, forwardFrom=self.outside.addresses)
-        spec = dict(network=NETWORKS[FRONT], addresses=inner(FRONT, 200), labels=dict(role="client"))
+        spec = dict(network=NETWORKS[FRONT], addresses=inner(FRONT, 200), labels=labels("client"))
         yield "Endpoint", "host", spec | dict(binding=binding)
         clients = dict(sourceRanges=self.client.addresses, affinity="clientAddress", affinityTimeout="10s")
         empty = dict(ports=served_ports(), backends=dict(selector=selector("none")))
@@ -228,6 +240,7 @@ class NatTenant(Tenant):
 
     def objects(self):
         yield from super().objects()
+        yield from self.address_set()
         yield from floating_ips("moving", self.floating, self.holder)
         if is_indirect := self.index == 1:
             for family, address, target in zip(["ipv4", "ipv6"], self.public, self.internal, strict=True):
@@ -235,13 +248,34 @@ class NatTenant(Tenant):
         addresses = self.internal if is_indirect else self.internal + self.public
         yield load_balancer("web", addresses, self.draining, node_ports=bool(self.host_port))
         if self.host_port:
-            spec = dict(network=NETWORKS[FRONT], addresses=self.host_port, labels=dict(role="client", host="yes"))
+            spec = dict(network=NETWORKS[FRONT], addresses=self.host_port, labels=labels("client", host="yes"))
             yield "Endpoint", "host", spec | dict(binding=dict(node=API_HOST, host=True))
-            ingress = self.rules("from", [dict(selector=selector("client"))])
-            yield "SecurityPolicy", "host", dict(appliesTo=dict(matchLabels=dict(host="yes")), ingress=ingress)
         if self.bulk_servers:
             yield from floating_ips("bulk", self.bulk_floating, self.bulk_servers[0])
             yield load_balancer("bulk", self.bulk_internal + self.bulk_public, [])
+
+    def address_set(self):
+        """Only the set admits TCP to the floating IP, whatever else allows it. Each revision replaces its prefixes."""
+        cidrs = [str(part) for each in outside.PREFIXES for part in ip_network(each).subnets(self.policy_revision % 8)]
+        yield "AddressSet", "outside", dict(cidrs=cidrs)
+        ingress = [
+            {"action": action, "from": peer, "protocol": "tcp", "ports": [80, LONG_PORTS[0]]}
+            for action, peer in [("allow", dict(addressSets=["outside"])), ("deny", ANYWHERE)]
+        ]
+        yield "SecurityPolicy", "floating", dict(appliesTo=selector("floating"), priority=2000, ingress=ingress)
+
+    def load_policies(self):
+        yield from super().load_policies(dict(dnsNames=[outside.dns_name(self.outside)]))
+        if self.host_port:
+            ingress = self.rules("from", [dict(selector=selector("client"))])
+            yield "SecurityPolicy", "host", dict(appliesTo=dict(matchLabels=dict(host="yes")), ingress=ingress)
+
+    async def look_up_outside(self, client):
+        """Clients and containers reach the outside machine only after this."""
+        name, resolver = outside.dns_name(self.outside), inner(FRONT, 1)[0]
+        answer = await aio.run(client.name, "dig", "-r", "+short", "+tries=1", f"@{resolver}", name, "A", name, "AAAA")
+        if tuple(answer.split()) != self.outside.addresses:
+            raise aio.StepError(f"{client.name} resolves {name} to '{answer}'")
 
     async def await_backends(self):
         async def are_healthy():
@@ -268,6 +302,11 @@ class NatTenant(Tenant):
         for guest in holders:
             paths += self.dual_stack("floating-out", guest, self.outside.addresses, 1 / len(holders))
         return paths
+
+
+def labels(role, **others):
+    """Proposals group by `app`, which a backend keeps when it becomes the spare."""
+    return dict(role=role, app="web" if role == "spare" else role, **others)
 
 
 def selector(role):

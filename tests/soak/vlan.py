@@ -5,7 +5,7 @@ import lab
 from . import aio
 from .guest import HYPERVISOR, inner
 from .machine import configure
-from .tenant import API_HOST, BACK, FRONT, NETWORKS, Tenant
+from .tenant import API_HOST, BACK, FRONT, NETWORKS, Tenant, labels
 
 PROVIDER_VLAN, TRUNK_VLAN = 120, 20
 
@@ -26,7 +26,7 @@ class VlanTenant(Tenant):
         await self.outside.serve()
 
     def objects(self):
-        provider = dict(name="physnet1", vlan=PROVIDER_VLAN, labels=dict(role="client"))
+        provider = dict(name="physnet1", vlan=PROVIDER_VLAN, labels=labels("client"))
         changes = {
             NETWORKS[BACK]: dict(provider=provider),
             "core": dict(networks=[NETWORKS[FRONT]]),
