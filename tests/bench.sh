@@ -10,7 +10,7 @@ source "$repo/deploy/lab/say.sh"
 source "$repo/deploy/lab/toolchain.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
-for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy encryption fleet instructions openstack bgp kubernetes tenants; do
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy segment encryption fleet instructions openstack bgp kubernetes tenants; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -28,6 +28,7 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
        tests/bench.sh observe [OPTION…]      traces and the flow log; see observe --help
        tests/bench.sh policy [OPTION…]       50,000 rules in one domain; see policy --help
+       tests/bench.sh segment [OPTION…]      the traffic history, proposals and rules by DNS name; see segment --help
        tests/bench.sh encryption [OPTION…]   an encrypted domain against bare WireGuard; see encryption --help
        tests/bench.sh fleet [OPTION…]        many tenants, many hosts, and etcd as the store; see fleet --help
        tests/bench.sh openstack [OPTION…]    the Neutron driver with large projects; see openstack --help
@@ -69,6 +70,7 @@ main() {
         functions) shift && chains "$@" ;;
         observe) shift && observe "$@" ;;
         policy) shift && policy "$@" ;;
+        segment) shift && segment "$@" ;;
         encryption) shift && encryption "$@" ;;
         fleet) shift && fleet "$@" ;;
         openstack) shift && openstack "$@" ;;
