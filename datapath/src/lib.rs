@@ -25,6 +25,7 @@ mod table;
 mod underlay;
 
 pub use config::Config;
+pub use datapath_common::history::may_be_swapped;
 pub use datapath_common::nat::TIME_WAIT_LENGTH;
 pub use datapath_common::punt::{
     HEALTH_FIRST_PORT, KIND_ANNOUNCEMENT, KIND_CONFLICT, KIND_DHCP, KIND_DNS, KIND_HEALTH, KIND_HELD, KIND_INTERCEPTED,
@@ -59,9 +60,11 @@ pub use self::host::purge::purge;
 pub use self::host::reader::Reader;
 pub use self::host::status::{COUNTS_TTL, Counts, Hook, Status};
 pub use self::monitor::audits::AuditCount;
+pub use self::monitor::dns::{DnsAnswer, DnsAnswers};
 pub use self::monitor::drops::{DropCount, reasons};
 pub use self::monitor::gateway::bgp::{BgpStatus, LearnedRoutes, WantedBgp, WantedBgpNode};
 pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};
+pub use self::monitor::history::{SightedEnd, Sighting, Sightings};
 pub use self::monitor::nat_gc::inbound::InboundConnection;
 pub use self::monitor::nat_gc::{NAT_LINGER, NatTables, PortUse};
 pub use self::monitor::observe::{FlowEvents, LiveTrace, Observed, Observer, Outcome, RuleMatch, StepDrop};

@@ -25,6 +25,8 @@ spec:
   #encryption: none
   # The DSCP of the tunnels: inherit, 0 to 63, or a class such as EF. Needs cluster version 8.
   #dscp: 0
+  # How long the hosts keep who connected to whom, from 1h to 90d. Needs cluster version 8.
+  #trafficHistory: 14d
   # The keys whose function packages the domain may run.
   #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
 
@@ -80,6 +82,7 @@ spec:
   #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
 
   # A resolver at each subnet's router address. Off without it. Up to 4 forwarders and 256 records.
+  # With `forward: allowed`, only the dnsNames of an endpoint's rules are looked up; that needs cluster version 8.
   #dns: { enabled: true, forwarders: [192.0.2.53], records: [{ name: www, type: CNAME, value: web-1, ttl: 30 }] }
   # Answers the domain's names in queries to other DNS servers too. Needs cluster version 8.
   #interceptDns: false
@@ -166,6 +169,16 @@ spec:
     - prefix: 10.0.0.0/8
       blackhole: true
 ---
+# Needs cluster version 8.
+kind: AddressSet
+domain: example
+name: offices
+spec:
+  #description: Our sites
+  # Up to 10,000.
+  cidrs: [198.51.100.0/24]
+
+---
 # A connection must be allowed by the initiator's egress rules and the receiver's ingress rules.
 # Replies need no rule. Changes also apply to established connections immediately.
 kind: SecurityPolicy
@@ -192,7 +205,7 @@ spec:
   ingress:
       # allow, deny, reject (deny with a TCP reset or ICMP error; needs cluster version 7) or audit (count and continue).
     - action: allow
-      # Either an endpoint selector or up to 64 cidrs. Default: any source. `cidrs: []` matches nothing.
+      # An endpoint selector, up to 64 cidrs, or up to 16 addressSets. Default: any source. `cidrs: []` matches nothing.
       from:
         cidrs: [10.0.0.0/8]
         # Up to 64 smaller prefixes within the cidrs that the rule does not match. Needs cluster version 7.
@@ -215,6 +228,9 @@ spec:
       to:
         selector:
           matchLabels: { app: db }
+    # These need cluster version 8. Only egress rules that allow or audit may have dnsNames, up to 256.
+    #- { action: allow, to: { addressSets: [offices] } }
+    #- { action: allow, to: { dnsNames: [api.example.org, "*.example.net"] } }
 
 ---
 kind: Gateway

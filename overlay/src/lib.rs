@@ -15,6 +15,7 @@ pub mod fuzzing;
 pub mod manifest;
 pub mod model;
 pub mod object;
+pub mod traffic;
 mod types;
 pub mod view;
 

@@ -8,6 +8,8 @@ mod evpn;
 mod lab;
 #[path = "compile/services.rs"]
 mod services;
+#[path = "compile/traffic.rs"]
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -111,6 +113,7 @@ fn show(forwarding: &Forwarding) -> Mapping {
         edge,
         chains,
         connection_quota: _,
+        recording: _,
         dscp: _,
         encryption: _,
     } = forwarding;
@@ -258,6 +261,8 @@ fn show_rule(rule: &Rule) -> String {
         Peer::Any => "anybody".to_owned(),
         Peer::Group(group) => format!("group {group}"),
         Peer::Prefix(prefix) => prefix.to_string(),
+        Peer::AddressSet(set) => format!("{:?}", &set[..]),
+        Peer::DnsNames(names) => Vec::from_iter(names.iter()).join(","),
     };
     let (subject, peer) = match rule.direction {
         Direction::Ingress => (format!("to {subject}"), format!("from {peer}")),

@@ -65,6 +65,7 @@ fn matches(forwarding: &Forwarding, rule: &Rule, local: &FdbEntry, connection: C
         Peer::Any => true,
         Peer::Group(group) => far.is_some_and(|station| station.groups.contains(group)),
         Peer::Prefix(prefix) => prefix.contains(&connection.peer),
+        Peer::AddressSet(_) | Peer::DnsNames(_) => unreachable!("not generated"),
     };
     let protocol = match &rule.protocol {
         Protocol::Any => true,
@@ -92,6 +93,7 @@ fn naive_allows(view: &View, policies: &[&SecurityPolicySpec], local: &Labels, c
         for rule in rules.iter().filter(|rule| rule.action != Action::Audit) {
             let peer = match &rule.peer {
                 None => true,
+                Some(policy::Peer::AddressSets(_) | policy::Peer::DnsNames(_)) => unreachable!("not generated"),
                 Some(policy::Peer::Cidrs(cidrs)) => cidrs.iter().any(|prefix| prefix.contains(connection.peer)),
                 Some(policy::Peer::Selector(selector)) => far.is_some_and(|far| selector.selects(&far.spec.labels)),
             };

@@ -111,6 +111,7 @@ fn model() -> (Model, Ingress, NodeId) {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
         encryption: Default::default(),
     };

@@ -54,6 +54,7 @@ const PARALLEL: &[Scenario] = &[
     ("chains", chains::main),
     ("observe", services::observability),
     ("gateways", services::gateways),
+    ("privilege", services::least_privilege),
     ("verdicts", services::verdicts),
     ("limits", tenants::limits),
     ("endpoints", endpoints::main),

@@ -39,10 +39,11 @@ pub(crate) enum Usage {
     Chains,
     Audits,
     FlowLog,
+    History,
 }
 
 impl Usage {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Entries,
         Self::ManyFlows,
         Self::ManySenders,
@@ -50,6 +51,7 @@ impl Usage {
         Self::Chains,
         Self::Audits,
         Self::FlowLog,
+        Self::History,
     ];
 
     fn maps(self) -> &'static [&'static str] {
@@ -92,6 +94,7 @@ impl Usage {
             ],
             Self::Audits => &["AUDITS"],
             Self::FlowLog => &["FLOW_EVENTS"],
+            Self::History => &["HISTORY"],
         }
     }
 
@@ -100,7 +103,7 @@ impl Usage {
             Self::Entries => 256,
             Self::ManyFlows => (cpus * LRU_PER_CPU).max(2048),
             Self::ManySenders => cpus * LRU_PER_CPU + 4096,
-            Self::Nat | Self::Chains | Self::Audits => 16,
+            Self::Nat | Self::Chains | Self::Audits | Self::History => 16,
             // A ring's size is in bytes, and at least a page.
             Self::FlowLog => 4096,
         }

@@ -119,6 +119,7 @@ fn nothing(domain: &DomainName) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
     }
 }

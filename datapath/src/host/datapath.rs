@@ -1,6 +1,7 @@
 //! Opens the datapath of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use datapath_common::Capacity;
 use datapath_common::punt::PUNT_INTERFACE;
@@ -34,6 +35,7 @@ use crate::error::Error;
 use crate::function::Functions;
 use crate::function::steps::Steps;
 use crate::lower::LocalVtep;
+use crate::monitor::dns::DnsAnswers;
 use crate::monitor::poll::Monitors;
 use crate::port::provider::Providers;
 use crate::port::setup::Ports;
@@ -71,6 +73,7 @@ pub struct Datapath {
     pub(crate) encryption: EncryptedTunnels,
     pub(crate) monitors: Monitors,
     pub(super) reader: Reader,
+    pub(super) dns: Arc<DnsAnswers>,
     pub(super) reservations: Reservations,
     pub(crate) refresh: Refresh,
 }
@@ -104,6 +107,7 @@ impl Datapath {
             node: config.node,
             local,
             reader: Reader::new(maps.handles.clone(), pins.clone()),
+            dns: DnsAnswers::open(maps.handles.clone())?.into(),
             steps: Steps::open(&ebpf, &maps, &pins)?,
             stubs: Stubs {
                 ebpf,

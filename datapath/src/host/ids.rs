@@ -6,6 +6,7 @@ use overlay::name::{DomainName, EndpointName};
 
 use super::datapath::Datapath;
 use crate::bpf::maps::{LOCAL_IDS_MAX, Maps};
+use crate::bpf::service::PortId;
 use crate::diff::installed::Installed;
 use crate::error::Error;
 use crate::sys::map_handle::BatchError;
@@ -31,6 +32,16 @@ impl Datapath {
         Ok(ids)
     }
 
+    /// The local IDs of an endpoint that need not be attached here. The result has no interface index.
+    pub fn endpoint_ids(&mut self, domain: &DomainName, endpoint: &EndpointName) -> Result<PortId, Error> {
+        let ids = self.assign_names(domain, [endpoint].into_iter())?;
+        Ok(PortId {
+            domain: ids.domain,
+            endpoint: ids.endpoints[endpoint],
+            ifindex: 0,
+        })
+    }
+
     /// Releases the local IDs of deleted domains and endpoints.
     fn release_ids(&mut self) -> Result<(), Error> {
         let kept = self.reservations.local_ids().chain(self.functions.domains());
@@ -40,7 +51,7 @@ impl Datapath {
             .lock()
             .retain(|key, _| !spare.contains(&key.endpoint));
         self.monitors.link_drops.forget(|id| spare.contains(&id));
-        Ok(())
+        self.dns.forget(&spare)
     }
 }
 

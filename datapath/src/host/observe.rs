@@ -1,17 +1,36 @@
 //! Turns tracing, capturing and flow logging on and off.
 
+use std::sync::Arc;
+
+use datapath_common::DOMAIN_HISTORY;
 use datapath_common::observe::{OBSERVE_CAPTURE, OBSERVE_FLOWS, OBSERVE_TRACE};
 use overlay::name::DomainName;
 
 use super::datapath::Datapath;
 use crate::error::Error;
+use crate::monitor::dns::DnsAnswers;
 use crate::monitor::observe::{FlowEvents, Observer};
 use crate::table::ids::Name;
+use crate::table::registry::Operation;
 
 impl Datapath {
     /// Opens a reader of connections, drop samples and traces that other threads can use.
     pub fn observer(&self) -> Result<Observer, Error> {
         Observer::open(&self.stubs.ebpf, &self.state.maps.resizable)
+    }
+
+    /// The DNS answers that rules by name match.
+    #[must_use]
+    pub fn dns_answers(&self) -> Arc<DnsAnswers> {
+        self.dns.clone()
+    }
+
+    /// Invalidates the cached flows of the domains with a traffic history, so that their connections are recorded again.
+    pub fn record_again(&mut self) -> Result<(), Error> {
+        let domains = self.state.installed.tables().domains.values();
+        let recording = domains.filter(|domain| domain.flags & DOMAIN_HISTORY != 0);
+        self.state
+            .apply(&Vec::from_iter(recording.map(|domain| Operation::Bump(domain.slot))))
     }
 
     /// Starts reporting connections, until the datapath is opened again.

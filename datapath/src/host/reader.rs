@@ -16,6 +16,7 @@ use crate::bpf::service::ServiceDrops;
 use crate::error::Error;
 use crate::monitor::audits::{AuditCount, AuditRules};
 use crate::monitor::drops::{self, DropCount};
+use crate::monitor::history::{self, Sightings};
 use crate::monitor::quotas;
 
 /// A reader of a [`Datapath`] for any thread in the host's namespace. Its methods may scan whole maps.
@@ -46,6 +47,11 @@ impl Reader {
             counts: Arc::default(),
             published: Arc::default(),
         }
+    }
+
+    /// Takes the connections that were recorded since the last call.
+    pub fn drain_history(&self) -> Result<BTreeMap<DomainName, Sightings>, Error> {
+        history::drain(&self.maps)
     }
 
     /// Reports the state of the datapath.

@@ -285,6 +285,7 @@ impl Datapath {
             warn!(error = error.with_causes(), "cannot keep the tunnel devices");
         }
         let host = HostState {
+            is_upgrading: self.upgrade.is_pending(),
             local: self.local,
             pins: &self.stubs.pins,
             state: &self.state,

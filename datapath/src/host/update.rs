@@ -19,11 +19,13 @@ use super::reservations::Lease;
 use super::turns::{Access, Turns};
 use super::zones::{self, Phase, ZoneChange};
 use crate::bpf::maps::write::SlicedWrite;
+use crate::bpf::resizable::Usage;
 use crate::diff::plan::{self, Plan, Stations, Target};
 use crate::diff::shares::Growth;
 use crate::error::Error;
 use crate::lower::Tunnels;
 use crate::lower::edge::{LocalEdge, LoweredEdge};
+use crate::monitor::dns;
 use crate::table::ids::DomainIds;
 use crate::table::registry::Operation;
 
@@ -61,8 +63,15 @@ pub(super) async fn update(
     // It comes first, so that a change of backends does not wait for the planning.
     let edge = update.lower_edge(wanted, &ids, &tunnels).await;
     update.write_edge(wanted, &edge).await?;
+    let datapath = update.turns.current().await;
+    let (answers, maps) = (datapath.dns_answers(), datapath.state.maps.handles.clone());
     update.turns.end();
     let part = change.map(|change| plan::affected_part(change, &mut local, |endpoint| ports.is_kept(endpoint)));
+    let lists = dns::lists(&wanted.rules, local.values(), &ids);
+    update.defer(answers.add_lists(ids.domain, &lists));
+    if wanted.recording.is_some() {
+        update.defer(maps.resizable.allocate(Usage::History));
+    }
     let whole = Target {
         wanted,
         change,
@@ -79,6 +88,10 @@ pub(super) async fn update(
     update.write_tables(whole, &mut plan).await?;
     update.clean_up(whole, &plan, &ports, local).await?;
     ports.await_carriers(&mut update.turns).await;
+    update.turns.end();
+    if update.deferred.is_none() {
+        answers.retain_lists(ids.domain, &lists)?;
+    }
     debug!(domain = %wanted.domain, operations = update.operations, "applied");
     let applied = Applied {
         operations: update.operations,

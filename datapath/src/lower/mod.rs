@@ -14,7 +14,7 @@ pub(crate) mod policy;
 pub(crate) mod routes;
 pub(crate) mod rule_index;
 pub(crate) mod rule_tables;
-mod rules;
+pub(crate) mod rules;
 mod services;
 #[cfg(test)]
 pub(crate) mod sim;

@@ -55,6 +55,7 @@ pub(super) fn lower(wanted: &Forwarding, extent: Extent<'_>, inputs: &mut Inputs
     let mut domain = map::Domain {
         flags: flag(wanted.default_policy == DefaultPolicy::Allow, map::DOMAIN_ALLOW)
             | dscp
+            | flag(wanted.recording.is_some(), map::DOMAIN_HISTORY)
             | before.flags & map::DOMAIN_SECOND_IDENTITY,
         slot: map::slot::domain(number),
         egress,
@@ -128,18 +129,24 @@ impl RuleSet<'_> {
         let kept = match extent {
             Extent::Endpoints => Some(self.lower(installed, |it| all.rules_of(installed, it).next().is_none())),
             Extent::Whole(_) if installed == 0 => None,
-            Extent::Whole(_) => Some(self.lower(installed, |_| true)).filter(|it| only_adds(installed, it, all)),
+            Extent::Whole(_) => Some(self.lower_whole(installed)).filter(|it| only_adds(installed, it, all)),
         };
         let set = if kept.is_some() {
             installed
         } else {
             inputs.set_ids.allocate()
         };
-        let mut entries = kept.unwrap_or_else(|| self.lower(set, |_| true));
+        let mut entries = kept.unwrap_or_else(|| self.lower_whole(set));
         tables.groups.append(&mut entries.groups);
         tables.rules.append(&mut entries.rules);
         tables.rule_prefixes.append(&mut entries.rule_prefixes);
         set
+    }
+
+    fn lower_whole(&self, set: u32) -> Tables {
+        let mut tables = self.lower(set, |_| true);
+        tables.rule_prefixes.extend(self.ids.address_set_entries(set));
+        tables
     }
 
     fn lower(&self, set: u32, includes_subject: impl Fn(u16) -> bool) -> Tables {
@@ -173,6 +180,7 @@ impl RuleSet<'_> {
 fn only_adds(set: u32, wanted: &Tables, installed: &Tables) -> bool {
     let mut lists = wanted.groups.iter();
     lists.all(|(key, list)| installed.groups.get(key).is_none_or(|it| it == list))
+        && installed.address_sets_of(set).eq(wanted.address_sets_of(set))
         && BTreeSet::from_iter(wanted.subjects(set)).into_iter().all(|subject| {
             installed.rules_of(set, subject).next().is_none()
                 || installed.rules_of(set, subject).eq(wanted.rules_of(set, subject))

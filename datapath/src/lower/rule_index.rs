@@ -145,7 +145,7 @@ fn lists(pair: RuleKey, rules: Vec<IndexedRule>) -> Vec<(RuleKey, IndexedRule)> 
             .push(entry);
         // A fragment without ports matches any allow rule of its protocol. Without a conflict, the first one decides.
         let version = (rule.versions > 1).then_some((rule.policy, rule.version));
-        if rule.action == ACTION_ALLOW && allowing.insert((rule.protocol, version)) {
+        if rule.action == ACTION_ALLOW && allowing.insert((rule.protocol, version, rule.address)) {
             lists
                 .entry(service(rule.protocol.into(), UNKNOWN_PORT))
                 .or_default()

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use datapath_common as map;
-use ipnet::IpNet;
 use overlay::forwarding::{Action, Direction, Group, Peer, Protocol, Rule};
+use overlay::object::address_set::PrefixSet;
+use overlay::object::policy::DnsNames;
 
+use crate::table::registry::Prefix;
 use crate::table::tables::{PREFIX_HEAD, address, trie_length};
 
 /// Protocol numbers (IANA).
@@ -18,12 +20,14 @@ const ALL_PORTS: (u16, u16) = (0, u16::MAX);
 /// An empty port range.
 const NO_PORTS: (u16, u16) = (1, 0);
 
-/// Numbers the groups of one direction by first use, so that a change of the other direction does not renumber them.
+/// Numbers the groups and address sets of one direction by first use, so that a change of the other direction does not
+/// renumber them.
 #[derive(Debug, Default)]
 pub(super) struct GroupIds {
     /// Indexed by group.
     ids: Vec<Option<u16>>,
     next: u16,
+    address_sets: Vec<PrefixSet>,
 }
 
 impl GroupIds {
@@ -34,6 +38,38 @@ impl GroupIds {
             self.next += 1;
             self.next - 1
         })
+    }
+
+    fn assign_address_set(&mut self, set: &PrefixSet) -> u32 {
+        let index = self
+            .address_sets
+            .iter()
+            .position(|known| known == set)
+            .unwrap_or_else(|| {
+                self.address_sets.push(set.clone());
+                self.address_sets.len() - 1
+            });
+        map::FIRST_ADDRESS_SET + index as u32
+    }
+
+    /// The entries of `RULE_PREFIXES` for the address sets, once each however many rules use them.
+    pub(super) fn address_set_entries(
+        &self,
+        rule_set: u32,
+    ) -> impl Iterator<Item = (Prefix<map::RouteKey>, map::PrefixPeer)> {
+        (map::FIRST_ADDRESS_SET..)
+            .zip(&self.address_sets)
+            .flat_map(move |(id, set)| {
+                set.iter().map(|prefix| prefix.net()).map(move |prefix| {
+                    let data = map::RouteKey {
+                        router: rule_set.to_be_bytes(),
+                        family: map::prefix_family(id, prefix.addr().is_ipv4()),
+                        address: address(prefix.addr()),
+                    };
+                    let length = trie_length(prefix.addr(), prefix.prefix_len());
+                    (Prefix { data, length }, map::PrefixPeer::ZERO)
+                })
+            })
     }
 
     /// The IDs of those groups that the direction uses, sorted.
@@ -65,11 +101,24 @@ pub(super) fn list(rules: &[Rule], direction: Direction) -> (Vec<map::Rule>, Gro
 
 fn lower_rule(rule: &Rule, policy: u32, ids: &mut GroupIds) -> map::Rule {
     let subject = rule.subject.map_or(map::ANY, |group| ids.assign(group));
-    let (peer, prefix) = match &rule.peer {
-        Peer::Any => (map::ANY, None),
-        Peer::Group(group) => (ids.assign(*group), None),
-        Peer::Prefix(prefix @ IpNet::V4(_)) => (map::PREFIX4, Some(prefix)),
-        Peer::Prefix(prefix @ IpNet::V6(_)) => (map::PREFIX6, Some(prefix)),
+    let (peer, prefix_length, address) = match &rule.peer {
+        Peer::Any => (map::ANY, 0, [0; 16]),
+        Peer::Group(group) => (ids.assign(*group), 0, [0; 16]),
+        Peer::Prefix(prefix) => (
+            if prefix.addr().is_ipv4() {
+                map::PREFIX4
+            } else {
+                map::PREFIX6
+            },
+            trie_length(prefix.addr(), prefix.prefix_len()) - PREFIX_HEAD,
+            address(prefix.network()),
+        ),
+        Peer::AddressSet(set) => (
+            map::ANY,
+            map::IN_ADDRESS_SET,
+            id_as_address(&[ids.assign_address_set(set)]),
+        ),
+        Peer::DnsNames(names) => (map::ANY, map::BY_DNS_NAME, id_as_address(&grant_id(names))),
     };
     let (protocol, (port_low, port_high)) = protocol(&rule.protocol, rule.action);
     map::Rule {
@@ -82,9 +131,19 @@ fn lower_rule(rule: &Rule, policy: u32, ids: &mut GroupIds) -> map::Rule {
         action: action(rule.action),
         port_low,
         port_high,
-        prefix_length: prefix.map_or(0, |p| trie_length(p.addr(), p.prefix_len()) - PREFIX_HEAD),
-        address: prefix.map_or([0; 16], |prefix| address(prefix.network())),
+        prefix_length,
+        address,
     }
+}
+
+/// The ID under which `DNS_GRANTS` has the addresses of a list of names.
+pub(crate) fn grant_id(names: &DnsNames) -> [u32; 2] {
+    [names.id() as u32, (names.id() >> 32) as u32]
+}
+
+fn id_as_address(words: &[u32]) -> map::Address {
+    let mut bytes = words.iter().flat_map(|word| word.to_ne_bytes());
+    std::array::from_fn(|_| bytes.next().unwrap_or(0))
 }
 
 fn action(action: Action) -> u16 {

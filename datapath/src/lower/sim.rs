@@ -98,6 +98,7 @@ pub(crate) fn forwarding(domain: &str) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
         encryption: Default::default(),
     }

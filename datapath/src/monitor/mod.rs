@@ -2,8 +2,10 @@
 
 pub(crate) mod audits;
 pub(crate) mod conntrack_gc;
+pub(crate) mod dns;
 pub(crate) mod drops;
 pub(crate) mod gateway;
+pub(crate) mod history;
 pub(crate) mod link_drops;
 pub(crate) mod nat_gc;
 pub(crate) mod observe;

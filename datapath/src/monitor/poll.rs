@@ -31,13 +31,17 @@ pub(crate) struct HostState<'a> {
     pub(crate) state: &'a MapState,
     pub(crate) links: &'a BTreeMap<u32, Link>,
     pub(crate) devices: &'a Devices,
+    /// Another build's programs still get the packets, and would report a test's result in their own map.
+    pub(crate) is_upgrading: bool,
 }
 
 impl Monitors {
     /// Advances every monitor by one tick. It is called once per second.
     pub(crate) fn poll(&mut self, host: &HostState<'_>) {
         self.link_drops.poll(host);
-        if let Err(error) = self.self_tests.poll(host) {
+        if !host.is_upgrading
+            && let Err(error) = self.self_tests.poll(host)
+        {
             warn!(error = error.with_causes(), "cannot test the tunnel devices");
         }
         self.offload_test.poll(host);

@@ -97,6 +97,9 @@ macro_rules! map_table {
                 pools "POOLS": abi::nat::PoolKey => abi::nat::Chunk, Layout;
                 uplinks "UPLINKS": u64 => abi::gateway::Uplink, Persistent;
                 drop_samples "DROP_SAMPLES": abi::observe::SampleKey => abi::observe::Sample, Layout;
+                history "HISTORY": abi::history::HistoryKey => u32, Persistent;
+                dns_grants "DNS_GRANTS": aya::maps::lpm_trie::Key<abi::dns::DnsKey> => u32, Persistent;
+                dns_answers "DNS_ANSWERS": aya::maps::lpm_trie::Key<abi::dns::DnsKey> => abi::dns::StoredAnswer, Persistent;
                 step_bindings "STEP_BINDINGS": u32 => abi::step::Binding, Layout;
                 step_lists "STEP_LISTS": u32 => abi::step::StepList, Layout;
                 steps "STEPS": u32 => abi::step::Step, Layout;

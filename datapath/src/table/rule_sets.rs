@@ -3,8 +3,8 @@
 use std::collections::btree_map::Range;
 
 use datapath_common::{
-    GROUPS_END, GroupList, GroupsKey, IndexedRule, PrefixPeer, RouteKey, RuleKey, SIDE_PEER, SIDE_SUBJECT,
-    prefix_family,
+    FIRST_ADDRESS_SET, GROUPS_END, GroupList, GroupsKey, IndexedRule, PrefixPeer, RouteKey, RuleKey, SIDE_PEER,
+    SIDE_SUBJECT, prefix_family,
 };
 
 use super::registry::{Prefix, Tables};
@@ -66,6 +66,12 @@ impl Tables {
     pub(crate) fn rules_of(&self, set: u32, subject: u16) -> Range<'_, RuleKey, IndexedRule> {
         let subject = u32::from(subject);
         self.rules.range(first_rule(set, subject)..first_rule(set, subject + 1))
+    }
+
+    /// The prefixes of the address sets that the rules use.
+    pub(crate) fn address_sets_of(&self, set: u32) -> Range<'_, Prefix<RouteKey>, PrefixPeer> {
+        self.rule_prefixes
+            .range(first_prefix(set, FIRST_ADDRESS_SET)..first_prefix(set, SUBJECTS_END))
     }
 
     pub(crate) fn rule_prefixes_of(&self, set: u32, subject: u16) -> Range<'_, Prefix<RouteKey>, PrefixPeer> {

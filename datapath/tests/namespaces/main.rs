@@ -8,6 +8,7 @@ mod rig;
 mod bench;
 mod calls;
 mod device;
+mod dns_answers;
 mod encryption;
 mod flooding;
 mod functions;

@@ -95,7 +95,7 @@ fn verify_repairs_modified_maps() {
     // A deleted function program cannot be restored until it is loaded again.
     load(&a, "more", FunctionHook::Packet, &object).expect("valid function");
     mends("CHAIN");
-    mends("CHAIN");
+    tamper(&a.pins().join("state/CHAIN"));
     assert_eq!(a.verify(), ["CHAIN"]);
     load(&a, "more", FunctionHook::Packet, &object).expect("another missing program is no obstacle");
     load(&a, "all", FunctionHook::Packet, &object).expect("valid function");

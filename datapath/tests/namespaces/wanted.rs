@@ -93,6 +93,7 @@ pub(crate) fn domain(name: &str, number: u32, workloads: &[&Workload], host: &Ho
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
         encryption: Default::default(),
     };

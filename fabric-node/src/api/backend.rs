@@ -21,6 +21,7 @@ use super::types::nodes::{NodeDrained, NodeRemoved, NodeSummary};
 use super::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use super::types::quarantine::{Quarantined, Released};
 use super::types::recovery::{Recover, Recovered};
+use super::types::traffic::{PastTraffic, PeriodQuery, Proposal, ProposalQuery, UnusedRules};
 use super::types::upgrade::Upgrade;
 use super::types::version::{Precondition, Version};
 use super::types::{
@@ -201,6 +202,18 @@ pub trait Backend: Send + Sync + 'static {
     /// Lists connections or recent drops across hosts.
     async fn flows(&self, _domain: &Label, _query: FlowsQuery) -> Result<Flows, ApiError> {
         Err(ApiError::refused("this server cannot list flows"))
+    }
+    /// Lists the traffic history.
+    async fn traffic(&self, _domain: &Label, _query: PeriodQuery) -> Result<PastTraffic, ApiError> {
+        Err(ApiError::refused("this server has no traffic history"))
+    }
+    /// Proposes policies from it.
+    async fn proposal(&self, _domain: &Label, _query: ProposalQuery) -> Result<Proposal, ApiError> {
+        Err(ApiError::refused("this server has no traffic history"))
+    }
+    /// Lists the rules that it does not need.
+    async fn unused_rules(&self, _domain: &Label, _query: PeriodQuery) -> Result<UnusedRules, ApiError> {
+        Err(ApiError::refused("this server has no traffic history"))
     }
     /// Streams an endpoint's packets as pcapng.
     async fn capture(

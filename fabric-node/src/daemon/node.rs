@@ -24,6 +24,7 @@ use crate::api::types::nodes::{NodeDrained, NodeRemoved, NodeSummary};
 use crate::api::types::observe::{CaptureRequest, Flows, FlowsQuery, PathMatrix, Trace, TraceQuery};
 use crate::api::types::quarantine::{Quarantined, Released};
 use crate::api::types::recovery::{Recover, Recovered};
+use crate::api::types::traffic::{PastTraffic, PeriodQuery, Proposal, ProposalQuery, UnusedRules};
 use crate::api::types::upgrade::Upgrade;
 use crate::api::types::version::{Precondition, Version};
 use crate::api::types::{
@@ -66,6 +67,7 @@ impl Node {
     async fn complete_status(&self, kind: Kind, objects: &mut [Object], max_age: Duration) {
         gateway::status::complete(&self.objects.context, kind, objects, max_age).await;
         function::status::add_step_status(&self.objects.context, kind, objects).await;
+        read::add_resolver_conditions(&self.objects, kind, objects);
         encryption::add_conditions(&self.status, kind, objects);
         let names = self.views.node_names();
         for object in objects {
@@ -201,7 +203,15 @@ impl Backend for Node {
             })
             .await;
         }
-        let (applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
+        let since = request.since.clone();
+        if since.is_some() && !request.dry_run {
+            return Err(ApiError::bad_request("since needs dry_run"));
+        }
+        let (mut applied, unwritten) = apply::apply(&self.objects, author, request, only_if, replicas).await?;
+        if let Some(since) = since {
+            let denied = observe::history::denied(&self.agent, &unwritten, &since, &mut applied.warnings);
+            applied.denied = Some(unless_client_leaves(denied).await??);
+        }
         let mut cut = Flows::default();
         for (domain, writes) in unwritten {
             unless_client_leaves(observe::what_if::add_broken_connections(
@@ -224,6 +234,18 @@ impl Backend for Node {
 
     async fn flows(&self, domain: &Label, query: FlowsQuery) -> Result<Flows, ApiError> {
         observe::flows::list(&self.agent, domain, query).await
+    }
+
+    async fn traffic(&self, domain: &Label, query: PeriodQuery) -> Result<PastTraffic, ApiError> {
+        observe::history::traffic(&self.agent, domain, query).await
+    }
+
+    async fn proposal(&self, domain: &Label, query: ProposalQuery) -> Result<Proposal, ApiError> {
+        observe::history::proposal(&self.agent, domain, query).await
+    }
+
+    async fn unused_rules(&self, domain: &Label, query: PeriodQuery) -> Result<UnusedRules, ApiError> {
+        observe::history::unused_rules(&self.agent, domain, query).await
     }
 
     async fn capture(

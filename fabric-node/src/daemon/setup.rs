@@ -16,6 +16,7 @@ use crate::config::{Config, DEFAULT_FILE, Etcd, SavedFlags};
 use crate::encryption::key_file::KeyFile;
 use crate::endpoint::address_inheritance::CLAIMS_MAX;
 use crate::etcd_store::{self, RestoreError};
+use crate::observe::history::Recorder;
 use crate::packages::Packages;
 use crate::reconcile::quarantine;
 use crate::retained::Retained;
@@ -215,7 +216,7 @@ fn save_flags(loaded: &LoadedConfig, outcome: &Outcome, next: &str, out: &mut im
         Outcome::Made { .. } => {
             loaded.flags.write(&loaded.config.node.data).map_err(|error| {
                 let message = format!(
-                    "the node was made, but the flags could not be kept for `run`: {error}; set them in {DEFAULT_FILE}"
+                    "the node was made, but the flags could not be kept for `run`: {error}; set them in {DEFAULT_FILE}, or in the file of --config"
                 );
                 Failure::new(Exit::Refused, message)
             })?;
@@ -226,7 +227,7 @@ fn save_flags(loaded: &LoadedConfig, outcome: &Outcome, next: &str, out: &mut im
         {
             writeln!(
                 out,
-                "the flags given here differ from its saved settings: to change that, set them in {DEFAULT_FILE}"
+                "the flags given here differ from its saved settings: to change that, set them in {DEFAULT_FILE}, or in the file of --config"
             )?;
         }
         Outcome::Already { .. } => {}
@@ -300,6 +301,7 @@ pub(super) async fn reset(config: &Config, yes: bool, out: &mut impl Write) -> R
     service::delete_node(data, alone)?;
     quarantine::remove_files(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     Retained::remove_file(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
+    Recorder::remove_files(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     KeyFile::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     SavedFlags::remove(data).map_err(|error| Failure::io(&error, format!("{}: {error}", data.display())))?;
     writeln!(

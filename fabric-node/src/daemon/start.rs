@@ -264,7 +264,7 @@ impl Startup<'_> {
             quarantine,
             started: Instant::now(),
         });
-        let node = self.assemble(Agent::new(status.clone(), observer), status, work);
+        let node = self.assemble(Agent::new(status.clone(), observer, &config.node.data), status, work);
         tasks.spawn("package distribution", fetch::run(node.objects.context.clone()));
         tasks.spawn("the expiry of traces", node.agent.clone().expire_sessions());
         Ok(node)
@@ -334,6 +334,11 @@ impl Startup<'_> {
         }
         let endpoints = &node.endpoints;
         tasks.spawn_graceful("address release", |stop| address_release::run(endpoints.clone(), stop));
+        tasks.spawn("the traffic history", node.agent.recorder.clone().run());
+        tasks.spawn(
+            "the expiry of DNS answers",
+            services::expire_dns_answers(node.reconcile.dns.clone()),
+        );
         tasks.spawn("timestamp correction", restamp::run(self.membership.clone()));
         tasks.spawn("connection pre-copy", precopy::run(endpoints.clone()));
         tasks.spawn(

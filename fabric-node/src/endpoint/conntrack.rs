@@ -60,7 +60,11 @@ pub(super) async fn transfer(local: &LocalEndpoints, view: &View, name: &Label, 
         return None;
     }
     let (round, (pages, fetched)) = (Round::new(local, view, name), mpsc::channel());
-    let (importer, count) = tokio::join!(round.import(fetched, false), round.fetch_all(source, pages));
+    let (importer, count, _) = tokio::join!(
+        round.import(fetched, false),
+        round.fetch_all(source, pages),
+        round.copy_dns_answers(source)
+    );
     tracing::info!(domain = %view.domain, endpoint = %name, count, precopied = round.since.is_some(), "fetched connections");
     Some(Transfer(count.and(importer)))
 }
@@ -125,6 +129,36 @@ impl<'a> Round<'a> {
             .with_datapath(|datapath| datapath.importer(domain, self.name, prefixes))
             .await;
         opened.map_err(|error| self.warn(&error)).ok()
+    }
+
+    /// Rules by DNS name need these for the open connections, and for the addresses that the guest has cached.
+    async fn copy_dns_answers(&self, source: Option<NodeId>) -> Option<()> {
+        let Self { local, view, name, .. } = *self;
+        local.require_version(8).ok()?;
+        view.networks
+            .get(&view.endpoints[name].spec.network)?
+            .spec
+            .dns
+            .as_ref()?;
+        let (client, reconcile) = (
+            Client::new(&local.context, source?, source_timeout(local, source?)),
+            &local.context.reconcile,
+        );
+        let answers = client
+            .dns_answers(&view.domain, name)
+            .await
+            .map_err(|error| self.warn(&error))
+            .ok()?;
+        let port = reconcile
+            .with_datapath(|datapath| datapath.endpoint_ids(&view.domain, name))
+            .await;
+        let port = port.map_err(|error| self.warn(&error)).ok()?;
+        let answers = answers
+            .iter()
+            .map(|answer| (answer.name.as_str(), answer.address, answer.ttl));
+        blocking(|| reconcile.dns.learn(port, answers))
+            .map_err(|error| self.warn(&error))
+            .ok()
     }
 
     fn warn(&self, error: &dyn Display) {

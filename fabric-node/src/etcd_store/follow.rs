@@ -93,7 +93,8 @@ async fn merge(session: &Session, objects: impl IntoIterator<Item = &StoredObjec
     }
     let mut merges = Vec::new();
     for (scope, versions) in &missing {
-        for batch in versions.chunks(BATCH_BYTES_MAX / RECORD_MAX) {
+        let largest = versions.iter().map(|it| it.raw().len()).fold(RECORD_MAX, usize::max);
+        for batch in versions.chunks(BATCH_BYTES_MAX / largest) {
             let raw = batch.iter().map(|it| it.raw().clone()).collect();
             merges.push(session.membership.merge_stored((*scope).clone(), raw));
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use membership::id::{Label, Scope};
 use membership::record::{Intent, Key};
-use overlay::admission::privilege::{changes_host_routes, needs_admin, protecting_chain};
+use overlay::admission::privilege::{changes_host_routes, needs_admin, protecting_chain, protecting_policy};
 use overlay::catalogue::Contents;
 use overlay::object::{Kind, Spec};
 use overlay::view::fact::{Attachment, Binding, Content as _, FactKind};
@@ -32,6 +32,8 @@ pub(super) fn check<'a>(
         let old = contents.get(kind, name);
         let what = match protecting_chain(contents, kind, name) {
             Some(chain) if old.as_ref() != new => Some(format!("what the protected Chain {chain} uses")),
+            _ if kind == Kind::AddressSet && old.as_ref() != new => protecting_policy(contents, name)
+                .map(|policy| format!("what the protected SecurityPolicy {policy} uses")),
             _ if new.is_some_and(|new| changes_host_routes(contents, name, new, || host_ports(store, domain))) => {
                 Some("the routes that a host gets through its host port".to_owned())
             }

@@ -7,6 +7,7 @@ use membership::id::{Label, NodeId, Scope};
 use membership::record::Fact;
 use membership::replica::Siblings;
 use membership::service::{Mark, Member};
+use overlay::admission::dns_names;
 use overlay::compile::networks;
 use overlay::forwarding::ConditionReason;
 use overlay::forwarding::Segment;
@@ -345,6 +346,24 @@ impl<'a> Reader<'a> {
             datapath::PortState::Programmed { .. } => None,
         });
         known.chain(waiting).collect()
+    }
+}
+
+/// Marks the policies whose rules by DNS name cannot match. That depends on all endpoints, which no incremental compile has.
+pub(crate) fn add_resolver_conditions(store: &ObjectStore, kind: Kind, objects: &mut [Object]) {
+    let problem = |policy: &Object| {
+        policy.spec["egress"]
+            .as_array()?
+            .iter()
+            .find(|rule| rule["to"]["dnsNames"].is_array())?;
+        let (domain, name): (Label, Label) = (policy.domain.parse().ok()?, policy.name.parse().ok()?);
+        let catalogue = store.views.catalogue([&domain]);
+        let contents = catalogue.domain(&domain)?;
+        dns_names::problem(&domain, contents, contents.policies.get(&name)?)
+    };
+    for policy in objects.iter_mut().take_while(|_| kind == Kind::SecurityPolicy) {
+        let condition = problem(policy).map(|message| Condition::new(ConditionReason::NoResolver, message));
+        policy.status.conditions.extend(condition);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::dns_names::{self, Destination};
+use super::history::Recorder;
 use super::peer_v6::PeerV6;
 use super::record::{Filter, RECORDS_MAX, Record};
 use super::{blocking, internal};
@@ -54,8 +57,12 @@ pub(super) enum Call {
     FlowsWithSteps(Label, Filter),
     /// Like `Health`, but with `Vec<Peer>`.
     HealthWithEncryption,
-    /// Returns `HostRouting`. It needs cluster version 8.
+    /// Returns `HostRouting`. This and the following need cluster version 8.
     Routing(Tuple),
+    /// Returns a `Vec<String>` for each destination.
+    DnsNames(Label, Vec<Destination>),
+    /// Returns the `Chunk` at an offset of the domain's traffic history.
+    History(Label, u64),
 }
 
 /// Captured frames, and how many were missed.
@@ -96,6 +103,7 @@ type Sessions = HashMap<u64, Session>;
 pub(crate) struct Agent {
     pub(super) node: Arc<StatusSources>,
     pub(super) maps: Arc<Observer>,
+    pub(crate) recorder: Arc<Recorder>,
     sessions: Mutex<Sessions>,
     /// A scan copies whole maps, so only one runs at a time.
     scanning: Arc<Mutex<()>>,
@@ -104,10 +112,12 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub(crate) fn new(node: Arc<StatusSources>, maps: Observer) -> Self {
+    pub(crate) fn new(node: Arc<StatusSources>, maps: Observer, data: &Path) -> Self {
+        let maps = Arc::new(maps);
         Self {
+            recorder: Recorder::new(data, node.clone(), maps.clone()).into(),
             node,
-            maps: maps.into(),
+            maps,
             sessions: Mutex::default(),
             scanning: Arc::default(),
             scan_queues: Semaphores::new(1),
@@ -141,6 +151,13 @@ impl Agent {
                     .map(|it| (it, &it.step, it.rules.iter().any(|rule| rule.rejects), it.seen.zone));
                 encode((Vec::from_iter(complete), more))
             }),
+            Call::DnsNames(domain, destinations) => encode(dns_names::local(self, &domain, &destinations)),
+            Call::History(domain, offset) => {
+                let recorder = self.recorder.clone();
+                blocking(move || encode(recorder.read(&domain, offset).map_err(internal)?))
+                    .await
+                    .flatten()
+            }
             Call::Usage(domain) => self.host_usage(&domain).and_then(encode),
             Call::Routing(tuple) => self.maps.routing(tuple).map_err(internal).and_then(encode),
             Call::Start(id, domain, subject) => self.start(id, domain, subject).await.and_then(encode),

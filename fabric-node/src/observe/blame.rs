@@ -87,7 +87,12 @@ impl Blame {
             .iter()
             .find(redirects)
             .map_or(0, |it| it.version.value().stamp.millis);
-        entries.retain(|it| matches!(kind(it), Some(Kind::Domain | Kind::SecurityPolicy | Kind::Endpoint)));
+        entries.retain(|it| {
+            matches!(
+                kind(it),
+                Some(Kind::Domain | Kind::AddressSet | Kind::SecurityPolicy | Kind::Endpoint)
+            )
+        });
         let cluster = Cluster::default();
         let passes = |state: &BTreeMap<&Key, &Intent>| {
             Check::pass_in(

@@ -10,7 +10,7 @@ use overlay::text::excerpt;
 
 use super::agent::{Agent, Call};
 use super::record::{self, Filter, RECORDS_MAX, Record};
-use super::{blocking, bounded, tracer};
+use super::{blocking, bounded, dns_names, tracer};
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Coverage, Flows, FlowsQuery};
 use crate::display::node_names;
@@ -38,6 +38,15 @@ pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Re
     let mut records = Vec::from_iter(records.into_iter().take(limit).enumerate());
     // Entering a zone takes time.
     records.sort_by_key(|(_, (it, _))| it.seen.zone);
+    dns_names::add(
+        agent,
+        &mut tracer,
+        records
+            .iter()
+            .map(|(_, (it, _))| (it.seen.zone, it.seen.tuple))
+            .collect(),
+    )
+    .await;
     blocking(move || {
         let flows = records.into_iter().map(|(position, (mut record, hosts))| {
             tracer.enter_zone(record.seen.zone);
@@ -45,7 +54,7 @@ pub(crate) async fn list(agent: &Agent, domain: &Label, query: FlowsQuery) -> Re
             if !query.dropped {
                 record.rules = record.paths(&tracer).first().map(record::rules).unwrap_or_default();
             }
-            (position, record.into_flow(&tracer.view.domain, &tracer.names, hosts))
+            (position, record.into_named_flow(&tracer, hosts))
         });
         result.flows.extend(BTreeMap::from_iter(flows).into_values());
         result

@@ -4,9 +4,11 @@
 mod agent;
 mod blame;
 pub(crate) mod capture;
+mod dns_names;
 mod encryption;
 pub(crate) mod flow_log;
 pub(crate) mod flows;
+pub(crate) mod history;
 mod live;
 mod peer_v6;
 mod record;

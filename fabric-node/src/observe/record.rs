@@ -13,6 +13,7 @@ use overlay::text::excerpt;
 use overlay::view::View;
 use serde::{Deserialize, Serialize};
 
+use super::dns_names;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{DecidingStep, Flow, FlowEnd, Traffic};
 use crate::display::rfc3339;
@@ -105,6 +106,14 @@ impl Record {
         )
     }
 
+    /// Like [`Self::into_flow`], with the DNS names that the tracer has.
+    pub(super) fn into_named_flow(self, tracer: &Tracer, hosts: Vec<String>) -> Flow {
+        let dns_names = dns_names::of(tracer, self.seen.tuple);
+        let mut flow = self.into_flow(&tracer.view.domain, &tracer.names, hosts);
+        flow.destination.dns_names = dns_names;
+        flow
+    }
+
     pub(super) fn into_flow(self, domain: &Label, names: &Names, hosts: Vec<String>) -> Flow {
         let Self { seen, rules, step } = self;
         let [sent, received] = seen
@@ -148,6 +157,7 @@ pub(super) fn end(names: &Names, at: SocketAddr) -> FlowEnd {
         address: at.ip(),
         port: at.port(),
         name: names.get(&at.ip()).map(Label::to_string),
+        dns_names: Vec::new(),
     }
 }
 

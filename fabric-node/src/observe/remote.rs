@@ -16,7 +16,7 @@ use crate::api::types::observe::{Coverage, NodePaths, PathMatrix};
 use crate::display::node_names;
 use crate::rpc;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The response to [`Call::HealthWithEncryption`].
 pub(super) type HostHealth = (Vec<Peer>, Vec<Report>);

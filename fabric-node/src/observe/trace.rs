@@ -14,7 +14,7 @@ use super::agent::{Agent, Call};
 use super::blame::Blame;
 use super::record::{self, ICMP, ICMPV6};
 use super::remote::HostHealth;
-use super::{blocking, bounded, encryption, live, tracer};
+use super::{blocking, bounded, dns_names, encryption, live, tracer};
 use crate::api::types::Path as PathState;
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::{Coverage, Trace, TracePath, TraceQuery, TraceStep};
@@ -38,9 +38,11 @@ pub(crate) async fn trace(
         1..=45,
     )?);
     let mut tracer = add_evpn_routes(context, tracer(&agent.node.views, domain).await?).await?;
-    let (tuple, mut coverage) = (tuple(&tracer, &query)?, Coverage::default());
+    let ends = ends(context, &mut tracer, &query).await?;
+    let (tuple, mut coverage) = (tuple(&tracer, &query, ends)?, Coverage::default());
     let zone = zone(&tracer, &query, tuple)?;
     tracer.enter_zone(zone);
+    dns_names::add(agent, &mut tracer, [(zone, tuple)].into()).await;
     let first_hosts = hosts(&tracer, &tracer.paths(tuple, None));
     add_host_routing(agent, &mut tracer, tuple, first_hosts).await;
     // No backend health is set yet, so these paths cover all backends.
@@ -86,11 +88,14 @@ pub(crate) async fn trace(
     }
     let history = agent.node.membership.history(&Scope::Domain(domain.clone())).await?;
     blocking(move || {
+        let mut destination = record::end(&tracer.names, tuple.destination);
+        destination.dns_names = dns_names::of(&tracer, tuple);
+        destination.dns_names.sort_by_key(|name| *name != query.destination);
         let blame = Blame::new(tracer.view.domain, history, &paths);
         Trace {
             protocol: record::protocol_name(tuple.protocol),
             source: record::end(&tracer.names, tuple.source),
-            destination: record::end(&tracer.names, tuple.destination),
+            destination,
             live: query.live,
             allowed: paths.first().is_some_and(|it| it.reason.is_none()),
             paths: paths.into_iter().map(|it| annotate(it, &blame, &names)).collect(),
@@ -101,7 +106,23 @@ pub(crate) async fn trace(
     .await
 }
 
-fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
+/// The addresses of the source and of the destination, which may be an outside name that the source has looked up.
+async fn ends(context: &Context, tracer: &mut Tracer, query: &TraceQuery) -> Result<[Vec<IpAddr>; 2], ApiError> {
+    let from = record::addresses(tracer, &query.source)?;
+    let (mut unknown, source) = match (record::addresses(tracer, &query.destination), from.first()) {
+        (Err(unknown), Some(source)) => (unknown, *source),
+        (to, _) => return Ok([from, to?]),
+    };
+    tracer.enter_zone(record::zone_of_endpoint(tracer, &query.source).unwrap_or(0));
+    match dns_names::addresses(context, tracer, source, &query.destination).await {
+        Some(to) if !to.is_empty() => return Ok([from, to]),
+        Some(_) => unknown.message += &format!(", and {} has not looked it up recently", query.source),
+        None => {}
+    }
+    Err(unknown)
+}
+
+fn tuple(tracer: &Tracer, query: &TraceQuery, ends: [Vec<IpAddr>; 2]) -> Result<Tuple, ApiError> {
     let is_number = |text: &str| text.parse::<u16>().is_ok();
     let (name, port) = match query.protocol.split_once(['/', ':']) {
         Some((port, name)) if is_number(port) && !is_number(name) => (name, Some(port)),
@@ -118,7 +139,7 @@ fn tuple(tracer: &Tracer, query: &TraceQuery) -> Result<Tuple, ApiError> {
             ));
         }
     };
-    let (source, destination) = choose_addresses(tracer, query, query.ipv6 || protocol == ICMPV6)?;
+    let (source, destination) = choose_addresses(tracer, query, ends, query.ipv6 || protocol == ICMPV6)?;
     let protocol = if protocol == ICMP && source.is_ipv6() {
         ICMPV6
     } else {
@@ -151,11 +172,12 @@ fn zone(tracer: &Tracer, query: &TraceQuery, tuple: Tuple) -> Result<u32, ApiErr
 }
 
 /// Chooses the source and destination address. Prefers a pair on the same side of the gateway, and then IPv4.
-fn choose_addresses(tracer: &Tracer, query: &TraceQuery, ipv6: bool) -> Result<(IpAddr, IpAddr), ApiError> {
-    let (from, mut to) = (
-        record::addresses(tracer, &query.source)?,
-        record::addresses(tracer, &query.destination)?,
-    );
+fn choose_addresses(
+    tracer: &Tracer,
+    query: &TraceQuery,
+    [from, mut to]: [Vec<IpAddr>; 2],
+    ipv6: bool,
+) -> Result<(IpAddr, IpAddr), ApiError> {
     let member = query
         .destination
         .parse()

@@ -8,7 +8,7 @@ use membership::record::{Body, Key};
 use overlay::model::trace::{Path, Tracer};
 
 use super::record::{self, Filter, Record};
-use super::{Agent, blocking, flows, tracer};
+use super::{Agent, blocking, dns_names, flows, tracer};
 use crate::api::types::error::ApiError;
 use crate::api::types::observe::Flows;
 use crate::wallclock;
@@ -45,13 +45,20 @@ pub(crate) async fn add_broken_connections(
         return Ok(());
     }
     open.sort_by_key(|(it, _)| it.seen.zone);
+    dns_names::add(
+        agent,
+        &mut before,
+        open.iter().map(|(it, _)| (it.seen.zone, it.seen.tuple)).collect(),
+    )
+    .await;
     let cut = blocking(move || {
         let mut after = Tracer::new(view_reader.preview(&before.view.domain, &writes)?);
+        after.dns_names.clone_from(&before.dns_names);
         Some(Vec::from_iter(open.into_iter().filter_map(|(record, hosts)| {
             before.enter_zone(record.seen.zone);
             after.enter_zone(record.seen.zone);
             let path = broken_path(&record, &before, &after)?;
-            let mut flow = record.into_flow(&before.view.domain, &before.names, hosts);
+            let mut flow = record.into_named_flow(&before, hosts);
             flow.reason = Some(path.reason.unwrap_or("translation_changed").into());
             flow.rules = record::rules(&path)
                 .into_iter()

@@ -170,6 +170,7 @@ impl Pass<'_> {
             host.encryptor.lock().await.set_domain(host, domain, is_encrypted).await;
             self.state.is_encrypted = is_encrypted;
         }
+        host.rosters.update(domain, update);
         let health_version = host.add_health(update);
         let Some(wanted) = update.forwarding() else {
             return self.uninstall().await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use datapath::{AppliedEncryption, Datapath, FailMode, FunctionError, FunctionHook, LoadedFunction};
+use datapath::{AppliedEncryption, Datapath, DnsAnswers, FailMode, FunctionError, FunctionHook, LoadedFunction};
 use datapath::{Exporter, PathState, PathVerdict, Reader};
 use membership::id::Label;
 use membership::id::NodeId;
@@ -22,6 +22,7 @@ use super::host::{Host, Request};
 use super::local_ids::LocalIdsByDomain;
 use super::paths::Paths;
 use super::queue::Job;
+use super::roster::Rosters;
 use crate::api::types::error::ApiError;
 use crate::blocking::blocking;
 use crate::locks::{Shared, lock};
@@ -48,6 +49,8 @@ pub(crate) struct Handle {
     pub(super) encryption: watch::Receiver<Option<AppliedEncryption>>,
     pub(crate) directory: Directory,
     pub(crate) local_ids: LocalIdsByDomain,
+    pub(crate) rosters: Rosters,
+    pub(crate) dns: Arc<DnsAnswers>,
     pub(crate) gateways: Shared<GatewayState>,
 }
 

@@ -19,6 +19,7 @@ use super::local_ids::LocalIdsByDomain;
 use super::paths::ProbeTargets;
 use super::quarantine::Quarantine;
 use super::queue::Job;
+use super::roster::Rosters;
 use super::views::ViewReader;
 use super::vtep;
 use crate::config::resolve::Addresses;
@@ -41,6 +42,7 @@ pub(super) struct Host {
     pub(super) reachability: Mutex<Reachability>,
     pub(super) directory: Directory,
     pub(super) local_ids: LocalIdsByDomain,
+    pub(super) rosters: Rosters,
     pub(super) applied: watch::Sender<AppliedState>,
     pub(super) passes_started: AtomicU64,
     pub(super) metrics: WorkMetrics,

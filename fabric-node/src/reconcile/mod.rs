@@ -39,6 +39,7 @@ pub(crate) mod paths;
 pub(crate) mod quarantine;
 pub(crate) mod queue;
 mod records;
+pub(crate) mod roster;
 mod scheduler;
 #[cfg(test)]
 mod tests;
@@ -64,7 +65,9 @@ pub(crate) struct Parts {
 pub(crate) fn new(parts: Parts) -> (Reconciler, Handle) {
     let (requests, received) = mpsc::unbounded_channel();
     let (reader, encryption) = (parts.datapath.reader().clone(), parts.encryptor.applied.subscribe());
+    let dns = parts.datapath.dns_answers();
     let host = Arc::new(Host {
+        rosters: Default::default(),
         membership: parts.views.membership.clone(),
         views: parts.views,
         datapath: SharedDatapath::new(parts.datapath),
@@ -90,6 +93,8 @@ pub(crate) fn new(parts: Parts) -> (Reconciler, Handle) {
         directory: host.directory.clone(),
         local_ids: host.local_ids.clone(),
         gateways: Default::default(),
+        rosters: host.rosters.clone(),
+        dns,
     };
     (Reconciler::new(host, received), handle)
 }

@@ -90,7 +90,7 @@ impl ViewReader {
 
     /// The view without its policies and load balancers, of which a domain may have thousands.
     pub(crate) fn read_endpoints(&self, domain: &DomainName) -> Option<View> {
-        let omitted = [Kind::SecurityPolicy, Kind::LoadBalancer].map(Kind::as_str);
+        let omitted = [Kind::AddressSet, Kind::SecurityPolicy, Kind::LoadBalancer].map(Kind::as_str);
         self.read_matching(domain, |key| !omitted.contains(&&*key.kind)).view
     }
 

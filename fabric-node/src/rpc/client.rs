@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use datapath::{EvpnStatus, InboundConnection, StepReport};
+use datapath::{DnsAnswer, EvpnStatus, InboundConnection, StepReport};
 use membership::id::{Label, NodeId};
 use membership::service::{CallError, Mark, Membership};
 use overlay::function::Digest;
@@ -90,6 +90,24 @@ impl<'a> Client<'a> {
     /// The page of a migrating endpoint's entries that follows `after`.
     pub(crate) async fn page<T: Transferable>(self, filter: &T::Filter, after: Option<T>) -> Result<Vec<T>, RpcError> {
         T::page_of(self.call(T::request(filter.clone(), after)).await?).ok_or(RpcError::UnexpectedReply)
+    }
+
+    /// All that an endpoint has looked up.
+    pub(crate) async fn dns_answers(self, domain: &Label, endpoint: &Label) -> Result<Vec<DnsAnswer>, RpcError> {
+        let mut answers = Vec::new();
+        loop {
+            let request = Request::DnsAnswers {
+                domain: domain.clone(),
+                endpoint: endpoint.clone(),
+                after: answers.last().cloned(),
+            };
+            let page = call!(self, request => DnsAnswers)?;
+            let is_last = page.len() < wire::DNS_PAGE;
+            answers.extend(page);
+            if is_last {
+                return Ok(answers);
+            }
+        }
     }
 
     pub(crate) async fn conntrack_clock(self) -> Result<Option<u32>, RpcError> {

@@ -103,6 +103,21 @@ pub(super) async fn handle(context: &Context, exports: &Exports, request: Reques
             let addresses = Addresses { domain, prefixes };
             Response::StepFlows(page(context, exports, addresses, after.map(|step| *step), Exporter::steps).await?)
         }
+        Request::DnsAnswers {
+            domain,
+            endpoint,
+            after,
+        } => {
+            let port = reconcile
+                .with_datapath(|datapath| datapath.endpoint_ids(&domain, &endpoint))
+                .await?;
+            let rest = reconcile
+                .dns
+                .export(port)
+                .into_iter()
+                .filter(|answer| Some(answer) > after.as_ref());
+            Response::DnsAnswers(rest.take(wire::DNS_PAGE).collect())
+        }
         Request::Closed(blocks) => closed(blocks, None).await?,
         Request::ClosedAfter(blocks, after) => closed(blocks, Some(after)).await?,
         Request::Observe(_) | Request::Health | Request::Endpoints(_) => {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use datapath::{EvpnStatus, InboundConnection, StepReport};
+use datapath::{DnsAnswer, EvpnStatus, InboundConnection, StepReport};
 use ipnet::IpNet;
 use membership::hlc::Stamp;
 use membership::id::{Label, NodeId};
@@ -22,6 +22,8 @@ use crate::api::types::Alarm;
 
 /// Version of the RPC encoding.
 const VERSION: u8 = 1;
+/// A shorter page of [`Request::DnsAnswers`] is the last.
+pub(super) const DNS_PAGE: usize = 3072;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -87,6 +89,12 @@ pub(crate) enum Request {
     Health,
     /// Its answer is a list of warnings.
     Endpoints(EndpointCall),
+    /// A page of what an endpoint has looked up.
+    DnsAnswers {
+        domain: Label,
+        endpoint: Label,
+        after: Option<DnsAnswer>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +121,7 @@ pub(crate) enum Response {
     Bgp(BgpReport),
     Evpn(Option<EvpnStatus>),
     ConntrackClock(Option<u32>),
+    DnsAnswers(Vec<DnsAnswer>),
 }
 
 /// The part of a node's status that only the node knows.

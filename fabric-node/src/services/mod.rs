@@ -32,6 +32,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::dns::answers::expire as expire_dns_answers;
 use self::frame::{Payload, Request};
 use self::queue::FairQueue;
 use crate::endpoint::local::LocalEndpoints;
@@ -90,7 +91,7 @@ impl Server {
     fn new(local: Arc<LocalEndpoints>, sender: Arc<ServiceSender>, hold: Hold) -> Self {
         let directory = local.context.reconcile.directory.clone();
         Self {
-            resolver: dns::Resolver::new(directory.clone(), sender.clone()),
+            resolver: dns::Resolver::new(directory.clone(), sender.clone(), local.context.reconcile.dns.clone()),
             metadata: metadata::Server::new(directory.clone(), sender.clone()),
             learners: learning::Learners::new(local.clone(), sender.clone()),
             advertiser: ra::Advertiser::default(),

@@ -159,6 +159,8 @@ async fn openapi_parameters_match_served_paths() {
             );
             let expected: &[&str] = if path.ends_with("/trace") {
                 &["source", "destination", "protocol"]
+            } else if path.ends_with("/proposal") {
+                &["by"]
             } else {
                 &[]
             };

@@ -263,6 +263,7 @@ impl Backend for MockBackend {
             unreachable: vec![],
         };
         Ok(Applied {
+            denied: None,
             cut: None,
             objects,
             warnings: vec![text("not reached: h3")],

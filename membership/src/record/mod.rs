@@ -25,6 +25,8 @@ use crate::id::{NodeId, Scope};
 
 /// Largest record, in bytes of its signed form.
 pub const RECORD_MAX: usize = 16 * 1024;
+/// The size up to which an intent may exceed [`RECORD_MAX`]. Its writer must know that the cluster is at version 8.
+pub const LARGE_RECORD_MAX: usize = 192 * 1024;
 /// Maximum records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 256;
 /// Largest batch, in bytes of its signed records: 1 MiB minus room for the head and the framing.

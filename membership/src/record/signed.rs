@@ -4,7 +4,7 @@
 //! to the [`Keyring`].
 //!
 //! ```text
-//!  Raw:  signature (64) | format (1) | postcard of the value          at most RECORD_MAX bytes
+//!  Raw:  signature (64) | format (1) | postcard of the value          at most Content::SIZE_MAX bytes
 //!  signed, and hashed to the record's digest:  context | 0x00 | format | postcard of the value
 //! ```
 //!
@@ -19,7 +19,7 @@ use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::id::NodeId;
-use crate::record::{Body, Digest, Fact, Head, Intent, RECORD_MAX};
+use crate::record::{Body, Digest, Fact, Head, Intent, LARGE_RECORD_MAX, RECORD_MAX};
 
 /// Bytes of an Ed25519 signature.
 pub const SIGNATURE_LEN: usize = 64;
@@ -40,6 +40,8 @@ pub trait Signer {
 pub trait Content: Serialize + DeserializeOwned {
     /// Domain separation string, so that a signature over one type is never valid for another.
     const CONTEXT: &'static str;
+    /// The largest record that may be signed.
+    const SIZE_MAX: usize = RECORD_MAX;
 
     /// The node that must have signed the value.
     fn signer(&self) -> NodeId;
@@ -74,6 +76,7 @@ impl Content for Head {
 
 impl Content for Intent {
     const CONTEXT: &'static str = "fabric intent";
+    const SIZE_MAX: usize = LARGE_RECORD_MAX;
 
     fn signer(&self) -> NodeId {
         self.dot.writer
@@ -87,8 +90,8 @@ impl Content for Intent {
 /// Why bytes are not a signed value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignedError {
-    /// Larger than [`RECORD_MAX`].
-    #[error("a record of {0} bytes is larger than {RECORD_MAX}")]
+    /// Larger than [`Content::SIZE_MAX`].
+    #[error("a record of {0} bytes is too large")]
     TooLarge(usize),
     /// Shorter than a signature, trailing bytes, or not the expected type.
     #[error("a record is malformed")]
@@ -101,7 +104,7 @@ pub enum SignedError {
     BadSignature(NodeId),
 }
 
-/// The undecoded wire and disk form of a signed value. At most [`RECORD_MAX`] bytes.
+/// The undecoded wire and disk form of a signed value. At most [`LARGE_RECORD_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Raw(Bytes);
@@ -110,7 +113,7 @@ impl Raw {
     /// Wraps bytes from disk or the wire, checking only their length.
     pub fn new(bytes: Bytes) -> Result<Self, SignedError> {
         match bytes.len() {
-            len if len > RECORD_MAX => Err(SignedError::TooLarge(len)),
+            len if len > LARGE_RECORD_MAX => Err(SignedError::TooLarge(len)),
             len if len <= SIGNATURE_LEN => Err(SignedError::Malformed),
             _ => Ok(Self(bytes)),
         }
@@ -158,11 +161,11 @@ impl de::Visitor<'_> for RawVisitor {
     type Value = Raw;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a signed record of at most {RECORD_MAX} bytes")
+        write!(f, "a signed record of at most {LARGE_RECORD_MAX} bytes")
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Raw, E> {
-        if bytes.len() > RECORD_MAX || bytes.len() <= SIGNATURE_LEN {
+        if bytes.len() > LARGE_RECORD_MAX || bytes.len() <= SIGNATURE_LEN {
             return Err(E::invalid_length(bytes.len(), &self));
         }
         Ok(Raw(Bytes::copy_from_slice(bytes)))
@@ -204,6 +207,9 @@ impl<T: Content> Signed<T> {
         let message = message(T::CONTEXT, &payload);
         let digest = Digest::of(&[&message]);
         let raw = Raw::new([signer.sign(&message).as_slice(), &payload].concat().into())?;
+        if raw.len() > T::SIZE_MAX {
+            return Err(SignedError::TooLarge(raw.len()));
+        }
         Ok(Self::new(value, raw, digest))
     }
 

@@ -17,7 +17,7 @@ use membership::record::RECORD_MAX;
 
 use self::catalogue::{Catalogue, Contents};
 pub use self::plan::delete::{self, DeleteError, DeletionOrder, delete, prune, prune_owned};
-pub use self::plan::{hazards, order, selectors};
+pub use self::plan::{dns_names, hazards, order, selectors};
 pub use self::rules::chains::ChainFault;
 pub use self::rules::edge_fault::EdgeFault;
 pub use self::rules::refusal::{self, Refusal, Rule};

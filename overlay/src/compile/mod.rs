@@ -16,6 +16,7 @@ pub mod incremental;
 mod overlaps;
 pub(crate) mod policies;
 mod provider;
+mod recording;
 mod routers;
 pub(crate) mod ruleset;
 mod segments;
@@ -109,6 +110,7 @@ fn compile_part(
         default_policy: policies.default,
         connection_quota: view.spec.quota.connections,
         dscp: view.spec.dscp,
+        recording: recording::compile(view, &networks, &admitted),
         encapsulation: view.spec.encapsulation,
         encryption: view.spec.encryption,
         routers,

@@ -6,6 +6,7 @@ use super::ruleset::{Ruleset, Selectors, Size};
 use crate::forwarding::Rule;
 use crate::forwarding::condition::{Cause, Report};
 use crate::object::Kind;
+use crate::object::definition::Definition as _;
 use crate::object::kinds::domain::DefaultPolicy;
 use crate::object::policy::FENCE;
 use crate::types::name::PolicyName;
@@ -29,6 +30,13 @@ pub(crate) fn compile(view: &View, policies: &BTreeMap<PolicyName, Vec<PolicyVer
         if versions.len() > 1 {
             report.policy(name, &Cause::PolicyConflict(versions.len()));
         }
+        let sets = versions.iter().flat_map(|version| match version {
+            PolicyVersion::Says(spec) => spec.references(),
+            PolicyVersion::Deleted | PolicyVersion::Unreadable => Vec::new(),
+        });
+        for (_, set) in sets.filter(|(_, set)| !view.address_sets.contains_key(*set)) {
+            report.policy(name, &Cause::NoAddressSet(set.clone()));
+        }
         if versions.contains(&PolicyVersion::Unreadable) {
             report.policy(name, &Cause::PolicyUnreadable);
         }
@@ -40,7 +48,7 @@ pub(crate) fn compile(view: &View, policies: &BTreeMap<PolicyName, Vec<PolicyVer
     {
         report.add(*kind, name, &Cause::Unreadable(why.clone()));
     }
-    let (default, Ruleset { rules, selectors }) = match Ruleset::of(policies) {
+    let (default, Ruleset { rules, selectors }) = match Ruleset::of(policies, &view.address_sets) {
         Ok(ruleset) => (view.spec.default_policy, ruleset),
         Err(Size { rules, groups }) => {
             report.add(

@@ -137,6 +137,10 @@ pub(crate) enum Cause {
          without the fields that this node does not know"
     )]
     PolicyUnreadable,
+    #[error(
+        "address set {0} does not exist, so rules that allow it match nothing, and rules that deny it match every address; create it"
+    )]
+    NoAddressSet(Label),
     #[error("a large apply is unfinished, so all traffic is denied; if it was interrupted, repeat it")]
     ApplyUnfinished,
     #[error(
@@ -215,6 +219,7 @@ impl Cause {
             Self::RouteShadowed(_) => ConditionReason::RouteShadowed,
             Self::HopMissing { .. } => ConditionReason::HopMissing,
             Self::RouteUnreachable(_) => ConditionReason::RouteUnreachable,
+            Self::NoAddressSet(_) => ConditionReason::NoAddressSet,
             Self::ApplyUnfinished => ConditionReason::ApplyUnfinished,
             Self::PolicyUnreadable => ConditionReason::DeniesAll,
             Self::TooManyRules { .. } => ConditionReason::TooManyRules,

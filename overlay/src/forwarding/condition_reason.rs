@@ -79,6 +79,8 @@ reasons! {
     Conflict: OwnDomain,
     Unreadable: OwnDomain,
     DeniesAll: OwnDomain,
+    NoAddressSet: OwnDomain,
+    NoResolver: OwnDomain,
     ApplyUnfinished: OwnDomain,
     TooManyRules: OwnDomain,
     ShareExceeded: OwnDomain,

@@ -7,6 +7,7 @@ pub mod condition;
 mod condition_reason;
 pub mod edge;
 pub mod host_service;
+mod recording;
 pub mod targets;
 mod workload;
 
@@ -23,16 +24,19 @@ use serde::{Deserialize, Serialize};
 use self::condition::Conditions;
 pub use self::condition_reason::ConditionReason;
 use self::edge::Edge;
+pub use self::recording::{RecordedEndpoint, Recording};
 pub(crate) use self::workload::SERVICE_LINK_LOCAL_V4;
 pub use self::workload::{
     HostOptions, NodePort, PortOptions, SERVICE_LINK_LOCAL, Services, Sharing, TrackedConnection, Zone, host_bits,
 };
 pub use crate::compat::forwarding::*;
 use crate::object::Kind;
+use crate::object::address_set::PrefixSet;
 use crate::object::dscp::Dscp;
 use crate::object::kinds::domain::{DefaultPolicy, Encapsulation, Encryption};
 use crate::object::kinds::evpn::Evpn;
 pub use crate::object::kinds::policy::Action;
+use crate::object::policy::DnsNames;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, RouterName, Vni};
 use crate::view::fact::{Binding, Vtep};
 
@@ -78,6 +82,8 @@ pub struct Forwarding {
     pub connection_quota: Option<u32>,
     /// The DSCP of its tunnels' outer headers.
     pub dscp: Option<Dscp>,
+    /// Set if the domain keeps a traffic history.
+    pub recording: Option<Recording>,
 }
 
 impl Forwarding {
@@ -104,6 +110,7 @@ impl Forwarding {
             encryption: self.encryption,
             connection_quota: self.connection_quota,
             dscp: self.dscp,
+            recording: self.recording.as_ref().map(|_| Recording::default()),
             domain: self.domain.clone(),
             networks: self.networks.clone(),
             routers: self.routers.clone(),
@@ -278,6 +285,10 @@ pub enum Peer {
     Group(Group),
     /// Any address in the prefix.
     Prefix(IpNet),
+    /// Any address in the set.
+    AddressSet(PrefixSet),
+    /// The addresses that the resolver has given the local endpoint for these names.
+    DnsNames(DnsNames),
 }
 
 /// The protocol that a rule matches. `Tcp`, `Udp` and `Sctp` hold destination ports.

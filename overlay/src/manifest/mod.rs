@@ -34,7 +34,7 @@ pub const DOCUMENTS_MAX: usize = 200_000;
 /// Parsing stops after this many errors.
 pub const ERRORS_MAX: usize = 100;
 /// Maximum size of a document in bytes, with aliases expanded and without its status.
-const EXPANDED_MAX: usize = 256 * 1024;
+const EXPANDED_MAX: usize = 512 * 1024;
 
 /// A parsed object with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]

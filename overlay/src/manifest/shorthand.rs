@@ -32,7 +32,7 @@ impl Content {
             "cidrs" | "except" | "prefix" | "routedPrefixes" | "addressPool" | "vteps" | "accept"
             | "allowedAddresses" | "sourceRanges" | "forwardFrom" => Self::Prefix,
             "network" | "networks" | "router" | "gateway" | "endpoint" | "draining" | "function" | "mirrorTo"
-            | "in" | "out" | "parent" | "extends" => Self::Reference,
+            | "in" | "out" | "parent" | "extends" | "addressSets" => Self::Reference,
             _ => Self::Other,
         }
     }

@@ -262,10 +262,10 @@ fn router_and_policy_errors_name_the_field() {
         ),
         (ingress("{action: permit}"), "spec.ingress[1].action: expected one of allow, deny, audit"),
         (ingress("{action: allow, from: }"), "spec.ingress[1].from: it is empty"),
-        (ingress("{action: allow, from: {}}"), "spec.ingress[1].from: specify either `selector` or `cidrs`"),
+        (ingress("{action: allow, from: {}}"), "spec.ingress[1].from: specify one of `selector`, `cidrs`"),
         (
             ingress("{action: allow, from: {selector: {}, cidrs: []}}"),
-            "spec.ingress[1].from: specify either `selector` or `cidrs`",
+            "spec.ingress[1].from: specify one of `selector`, `cidrs`",
         ),
         (ingress("{action: allow, from: {selector: }}"), "spec.ingress[1].from.selector: it is empty"),
         (ingress("{action: allow, from: {cidrs: }}"), "spec.ingress[1].from.cidrs: it is empty"),

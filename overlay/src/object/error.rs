@@ -20,6 +20,8 @@ pub enum SpecError {
         max: usize,
         given: usize,
     },
+    #[error("expected a duration from 1h to 90d, such as 14d, not {0:?}; leave the field out to keep no history")]
+    Retention(String),
     /// A text is too long.
     #[error("at most {max} characters are allowed, not {given}")]
     TooLong { max: usize, given: usize },

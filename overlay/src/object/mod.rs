@@ -23,6 +23,7 @@ use membership::record::Key;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
+pub use self::kinds::address_set::{self, AddressSetSpec};
 pub use self::kinds::chain::{self, ChainSpec};
 pub use self::kinds::dhcp_options;
 pub use self::kinds::domain::DomainSpec;

@@ -41,6 +41,13 @@ macro_rules! kind_table {
                 since: 1,
                 deletion_order: 20,
             }
+            AddressSet(AddressSetSpec) in address_sets: Plain {
+                plural: "addresssets",
+                short: &["aset"],
+                description: "list of prefixes that rules share",
+                since: 8,
+                deletion_order: 42,
+            }
             SecurityPolicy(SecurityPolicySpec) in policies: Plain {
                 plural: "securitypolicies",
                 short: &["policy", "policies"],

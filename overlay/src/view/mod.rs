@@ -34,6 +34,7 @@ use self::fact::{Attachment, Binding, Content, Detachment, FactKind, Vtep};
 use self::vni::Owner;
 use self::workload::Learned;
 pub use crate::compat::view::*;
+use crate::object::address_set::PrefixSet;
 use crate::object::age::acquired_at;
 use crate::object::chain::ChainDirection;
 use crate::object::kinds::domain::DefaultPolicy;
@@ -57,6 +58,7 @@ pub struct View {
     pub routers: BTreeMap<RouterName, RouterView>,
     /// All concurrent versions of each policy, the shown one first.
     pub policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
+    pub address_sets: AddressSets,
     /// Every host's tunnel endpoint.
     pub hosts: BTreeMap<NodeId, Vtep>,
     /// The objects that this release cannot decode, with the error.
@@ -68,6 +70,9 @@ pub struct View {
     /// What this host has learned by EVPN. It is not in the replica, so the caller adds it.
     pub evpn: BTreeMap<Vni, EvpnRoutes>,
 }
+
+/// The prefixes of each AddressSet.
+pub type AddressSets = BTreeMap<Label, PrefixSet>;
 
 /// A network in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -207,6 +212,7 @@ impl View {
             endpoints: BTreeMap::new(),
             routers: BTreeMap::new(),
             policies: BTreeMap::new(),
+            address_sets: BTreeMap::new(),
             hosts: cluster.hosts.clone(),
             unreadable: BTreeMap::new(),
             functions: BTreeMap::new(),
@@ -305,6 +311,7 @@ impl View {
             }
             Some(Spec::FloatingIP(spec)) => drop(self.edge.floating_ips.insert((stamp, name), spec)),
             Some(Spec::LoadBalancer(spec)) => drop(self.edge.balancers.insert((stamp, name), spec.into())),
+            Some(Spec::AddressSet(spec)) => drop(self.address_sets.insert(name, spec.cidrs)),
             Some(Spec::Function(spec)) => drop(self.functions.insert(name, spec)),
             Some(Spec::Chain(spec)) => drop(self.chains.insert(name, spec)),
             None if kind == Kind::Chain && shown.body.is_some() => drop(self.chains.insert(name, blocking_chain())),

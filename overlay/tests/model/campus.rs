@@ -151,6 +151,7 @@ fn forwarding(here: &str) -> Forwarding {
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
         encryption: Default::default(),
     };

@@ -1,6 +1,6 @@
 //! Gateways, floating IPs and load balancers, tested with curl and nginx.
 //!
-//! The topics share six labs. Every step creates its own domains, so it can also run alone.
+//! The topics share a few labs. Every step creates its own domains, so it can also run alone.
 
 mod backends;
 mod balancers;
@@ -10,6 +10,7 @@ mod encryption;
 mod endings;
 mod failover;
 mod floating;
+mod least_privilege;
 mod masquerade;
 mod modes;
 mod observe;
@@ -82,6 +83,10 @@ pub(crate) fn encryption() -> ExitCode {
 
 pub(crate) fn observability() -> ExitCode {
     on("observe", || World::up("observe"), observe::steps())
+}
+
+pub(crate) fn least_privilege() -> ExitCode {
+    on("privilege", || World::up("privilege"), least_privilege::steps())
 }
 
 pub(crate) fn verdicts() -> ExitCode {

@@ -110,6 +110,7 @@ pub(super) fn protected(lab: &Lab) -> Result<()> {
         .to_owned();
     let ends = [attach(lab, "guarded", "e0")?, attach(lab, "guarded", "e1")?];
     let policy = |name, fields| document("SecurityPolicy", "guarded", name, &format!("appliesTo: {{}}, {fields}"));
+    let set = |cidr| document("AddressSet", "guarded", "safe", &format!("cidrs: [{cidr}]"));
     let chain = |fields| {
         let steps = "[{function: builtin/dscp-mark, config: {dscp: 8}}]";
         document(
@@ -120,18 +121,28 @@ pub(super) fn protected(lab: &Lab) -> Result<()> {
         )
     };
     root.apply(
-        &(policy("guard", "protected: true, priority: 0, egress: [{action: deny}]") + &chain("protected: true")),
+        &(set("192.0.2.0/24")
+            + &policy(
+                "guard",
+                "protected: true, priority: 0, egress: [{action: allow, to: {addressSets: [safe]}}, {action: deny}]",
+            )
+            + &chain("protected: true")),
     )?;
     for refused in [
         policy("guard", "egress: [{action: allow}]"),
         policy("guard", "protected: true, egress: [{action: allow}]"),
         policy("mine", "protected: true, egress: [{action: allow}]"),
         chain(""),
+        set("0.0.0.0/0"),
     ] {
         editor.write("m.yaml", refused)?;
         editor.exits(DENIED, "apply -f m.yaml", &["protected"])?;
     }
-    for object in ["securitypolicy guarded/guard", "chain guarded/mark"] {
+    for object in [
+        "securitypolicy guarded/guard",
+        "chain guarded/mark",
+        "addressset guarded/safe --cascade",
+    ] {
         editor.exits(DENIED, &format!("delete {object}"), &["protected"])?;
     }
     editor.apply(&policy("mine", "priority: 65535, egress: [{action: allow}]"))?;

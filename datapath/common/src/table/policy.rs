@@ -111,7 +111,7 @@ layouts! {
         port_low: u16,
         /// The highest destination port, encoded like `port_low`.
         port_high: u16,
-        /// The prefix length of `address`.
+        /// The prefix length of `address`, or `IN_ADDRESS_SET` or `BY_DNS_NAME` if `peer` is `ANY`.
         prefix_length: u32,
         /// The prefix of the remote end.
         address: Address,
@@ -124,6 +124,8 @@ pub const DOMAIN_ALLOW: u32 = 1;
 pub const DOMAIN_SECOND_IDENTITY: u32 = 2;
 /// `Domain::flags`: tunnels copy the inner DSCP.
 pub const DOMAIN_INHERITS_DSCP: u32 = 4;
+/// `Domain::flags`: connections are recorded in `HISTORY`.
+pub const DOMAIN_HISTORY: u32 = 8;
 /// From this bit up, `Domain::flags` holds the fixed DSCP of the domain's tunnels.
 pub const DOMAIN_DSCP_SHIFT: u32 = 26;
 /// An endpoint's identity, which `GROUPS` maps to its selector groups. It stands in each of the first two words, and the
@@ -166,6 +168,12 @@ pub const ANY: u16 = 0xffff;
 pub const PREFIX4: u16 = 0xfffe;
 /// `Rule::peer`: an IPv6 prefix.
 pub const PREFIX6: u16 = 0xfffd;
+/// `Rule::prefix_length`: the remote end must be in `RULE_PREFIXES`, under the subject in the first word of `Rule::address`.
+pub const IN_ADDRESS_SET: u32 = 256;
+/// `Rule::prefix_length`: the remote end must be in `DNS_GRANTS`, under the ID in the first two words of `Rule::address`.
+pub const BY_DNS_NAME: u32 = 257;
+/// In `RULE_PREFIXES`, the subjects from here on stand for address sets. All groups are below it.
+pub const FIRST_ADDRESS_SET: u32 = 0x8000;
 /// `Rule::protocol`: ICMP over IPv4, ICMPv6 over IPv6.
 pub const ICMP_OF_FAMILY: u16 = 0xfffe;
 /// `Rule::action`: allow the connection.

@@ -87,6 +87,8 @@ pub struct Evaluation {
     /// The local and the far end.
     pub subjects: GroupCursor,
     pub peers: GroupCursor,
+    /// The initiator's local ID, or 0 if it is not on this host.
+    pub client: u32,
     /// The far end's address.
     pub address: Address,
     pub v4: bool,
@@ -103,6 +105,8 @@ pub struct Evaluation {
     /// This pass has met a matching audit rule; the current pass repeats it to count such rules.
     pub audited: bool,
     pub counting: bool,
+    /// A rule by DNS name was consulted.
+    pub by_name: bool,
     /// The longest prefix that remains to be searched, or 0.
     pub prefix_length: u32,
     /// The first index that this pass considers.

@@ -8,7 +8,9 @@ use aya_ebpf::maps::lpm_trie::LpmTrie;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, ProgramArray, RingBuf};
 use datapath_common::abi::Context;
 use datapath_common::bgp::{BgpNode, LearnedRoute};
+use datapath_common::dns::{ANSWERS_MAX, DnsKey, StoredAnswer};
 use datapath_common::gateway::{External, Gateway, HostRoute, OnLink, ReadinessKey, Uplink};
+use datapath_common::history::HistoryKey;
 use datapath_common::nat::{
     BlockKey, Choice, Chunk, HostShare, NatKey, PoolKey, PortBlock, Service, ServiceKey, StationChoice, TcpMark,
     TimeWaitKey, Translation,
@@ -79,6 +81,12 @@ pub static RULES: Resizable<HashMap<RuleKey, IndexedRule>> =
 /// The prefixes of these rules, by subject.
 #[map]
 pub static RULE_PREFIXES: LpmTrie<RouteKey, PrefixPeer> = LpmTrie::with_max_entries(524_288, BPF_F_NO_PREALLOC);
+/// The addresses that match rules by DNS name → the second of their last match.
+#[map]
+pub static DNS_GRANTS: LpmTrie<DnsKey, u32> = LpmTrie::with_max_entries(4 * ANSWERS_MAX, BPF_F_NO_PREALLOC);
+/// The answers from which user space derives them. No program reads it.
+#[map]
+pub static DNS_ANSWERS: LpmTrie<DnsKey, StoredAnswer> = LpmTrie::with_max_entries(ANSWERS_MAX, BPF_F_NO_PREALLOC);
 
 /// Where a router sends what a prefix matches.
 #[map]
@@ -314,6 +322,10 @@ pub static TRACE_FILTERS: HashMap<ConnectionKey, u32> = HashMap::with_max_entrie
 /// What became of the matching packets.
 #[map]
 pub static TRACED: HashMap<SampleKey, Sample> = HashMap::with_max_entries(32_768, BPF_F_NO_PREALLOC);
+/// New entries for the traffic history.
+#[map]
+pub static HISTORY: Resizable<HashMap<HistoryKey, u32>> =
+    Resizable(HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC));
 /// Records for the flow log.
 #[map]
 pub static FLOW_EVENTS: Resizable<RingBuf> = Resizable(RingBuf::with_byte_size(8 << 20, 0));

@@ -6,6 +6,7 @@ use core::mem::offset_of;
 
 use aya_ebpf::helpers::generated::{bpf_jiffies64, bpf_ktime_get_coarse_ns};
 use datapath_common::connection::FLAGS;
+use datapath_common::history::HistoryKey;
 use datapath_common::observe::{Sample, SampleKey};
 use datapath_common::{Address, ConnectionKey, Flow, FlowKey, FragmentKey, Groups, TICK_SHIFT};
 
@@ -35,6 +36,8 @@ pub struct Walk {
     pub any_client_port: bool,
     /// It comes from the megaflow cache.
     pub from_megaflow: bool,
+    /// The domain keeps a traffic history, and `history` describes this packet's connection.
+    pub records: bool,
     /// The domain's `Domain::connections`, once the policy has been evaluated.
     pub quota: u32,
     /// The sender's endpoint came from another host.
@@ -91,6 +94,8 @@ pub struct Walk {
     pub sample_key: SampleKey,
     pub sample: Sample,
     pub opposite: FlowKey,
+    pub history: HistoryKey,
+    pub history_counter: HistoryKey,
 }
 
 /// What `flood.rs` does with a frame.
@@ -220,7 +225,7 @@ impl Walk {
         self.answer = ANSWER_NONE;
         self.cache = true;
         (self.any_client_port, self.from_megaflow, self.quota) = (false, false, 0);
-        self.moved = false;
+        (self.moved, self.records) = (false, false);
         (self.nat.looked_up, self.nat.floating, self.nat.held) = (false, false, false);
         (
             self.nat.inbound,

@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod expectation;
 pub(crate) mod flow;
 pub(crate) mod fragment;
+pub(crate) mod history;
 pub(crate) mod limit;
 pub(crate) mod policy;
 pub(crate) mod quota;

@@ -1,8 +1,9 @@
 //! Evaluates a domain's rules for the ends of a connection that are on this host. `rules` does the search.
 
 use datapath_common::observe::{MATCH_DEFAULT, MATCH_FIRST};
-use datapath_common::{DOMAIN_ALLOW, DOMAIN_SECOND_IDENTITY, Domain};
+use datapath_common::{DOMAIN_ALLOW, DOMAIN_HISTORY, DOMAIN_SECOND_IDENTITY, Domain};
 
+use super::history;
 use super::rules::{self, ALLOWED, DENIED, LIMITED, LOST, OPEN, REJECTED};
 use crate::base::entry;
 use crate::base::walk::Walk;
@@ -77,6 +78,14 @@ unsafe extern "C" fn ask_rules(walk: *mut Walk, port: u32, asked: u32) -> u32 {
     walk.evaluation.protocol = walk.tuple.ip_protocol();
     walk.evaluation.port = port;
     walk.evaluation.length = walk.ip.end.saturating_sub(walk.ip.start);
+    walk.evaluation.client = match asked & (INITIATOR | REPLY) {
+        INITIATOR => walk.owner.endpoint,
+        0 | REPLY => 0,
+        _ => walk.flow.endpoint,
+    };
+    if domain.flags & DOMAIN_HISTORY != 0 {
+        history::prepare(walk, domain, reply, asked & RESPONDER != 0);
+    }
     let mut verdict = ALLOWED;
     if asked & INITIATOR != 0 {
         (walk.evaluation.key.set, walk.evaluation.address) = (domain.egress, walk.tuple.destination);

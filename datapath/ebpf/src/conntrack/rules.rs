@@ -8,19 +8,21 @@
 
 use core::ffi::c_void;
 
-use aya_ebpf::helpers::generated::bpf_loop;
+use aya_ebpf::helpers::generated::{bpf_loop, bpf_map_lookup_elem};
 use aya_ebpf::maps::lpm_trie::Key;
+use datapath_common::dns::{DnsKey, KEY_BITS};
 use datapath_common::{
-    ACTION_ALLOW, ACTION_AUDIT, ACTION_REJECT, ANY, GROUPS_END, GroupList, GroupsKey, ICMP_OF_FAMILY, IndexedRule,
-    LIMIT_POLICY, MemberKey, POLICY_STEPS, PREFIX4, PREFIX6, RATE_POLICY, RULE_LAST, RULE_PORT_LISTS, RouteKey, Rule,
-    SERVICE_ANY, SIDE_PEER, SIDE_SUBJECT, UNKNOWN_PORT, prefix_family, service,
+    ACTION_ALLOW, ACTION_AUDIT, ACTION_REJECT, ANY, BY_DNS_NAME, GROUPS_END, GroupList, GroupsKey, ICMP_OF_FAMILY,
+    IN_ADDRESS_SET, IndexedRule, LIMIT_POLICY, MemberKey, POLICY_STEPS, PREFIX4, PREFIX6, PrefixPeer, RATE_POLICY,
+    RULE_LAST, RULE_PORT_LISTS, RouteKey, Rule, SERVICE_ANY, SIDE_PEER, SIDE_SUBJECT, UNKNOWN_PORT, prefix_family,
+    service,
 };
 
 use super::limit;
 use crate::base::address;
 use crate::base::audit::count;
 use crate::base::fields::{Evaluation, GroupCursor};
-use crate::base::maps::{GROUPS, RULE_PREFIXES, RULES};
+use crate::base::maps::{DNS_GRANTS, GROUPS, RULE_PREFIXES, RULES};
 use crate::base::walk::Walk;
 use crate::base::words::copy_long;
 use crate::parse::transport::is_icmp;
@@ -44,7 +46,7 @@ const CHUNK: u32 = (size_of::<GroupList>() / size_of::<u16>()) as u32;
 #[inline(always)]
 pub fn search(walk: &mut Walk) {
     let evaluation = &mut walk.evaluation;
-    (evaluation.policy, evaluation.verdict) = (NONE, LIMITED);
+    (evaluation.policy, evaluation.verdict, evaluation.by_name) = (NONE, LIMITED, false);
     start_pass(evaluation, 0);
     // Passing the context tells the compiler that the search changes it.
     let mut context: *mut Walk = walk;
@@ -76,9 +78,9 @@ extern "C" fn search_step(number: u32) -> u32 {
         return 1;
     }
     if evaluation.in_list {
-        read_rule(evaluation);
-        // Audit rules count each connection.
-        walk.any_client_port &= !evaluation.audited;
+        read_rule(evaluation, walk.now);
+        // Audit rules count each connection, and DNS answers come and go without invalidating a cache.
+        walk.any_client_port &= !(evaluation.audited | evaluation.by_name);
     }
     0
 }
@@ -137,13 +139,18 @@ fn next_group(cursor: &mut GroupCursor, set: u32, side: u16) -> Option<u16> {
 }
 
 #[inline(always)]
-fn next_prefix(evaluation: &mut Evaluation) {
+fn longest_prefix(evaluation: &Evaluation, subject: u32, length: u32) -> Option<&'static PrefixPeer> {
     let key = RouteKey {
         router: evaluation.key.set.to_be_bytes(),
-        family: prefix_family(evaluation.key.subject, evaluation.v4),
+        family: prefix_family(subject, evaluation.v4),
         address: address::address(address::aligned(&evaluation.address)),
     };
-    let found = RULE_PREFIXES.get(Key::new(evaluation.prefix_length, key));
+    RULE_PREFIXES.get(Key::new(length, key))
+}
+
+#[inline(always)]
+fn next_prefix(evaluation: &mut Evaluation) {
+    let found = longest_prefix(evaluation, evaluation.key.subject, evaluation.prefix_length);
     evaluation.prefix_length = found.map_or(0, |it| it.length - 1);
     if let Some(found) = found {
         open_list(evaluation, found.peer);
@@ -157,13 +164,16 @@ fn open_list(evaluation: &mut Evaluation, peer: u32) {
 }
 
 #[inline(always)]
-fn read_rule(evaluation: &mut Evaluation) {
+fn read_rule(evaluation: &mut Evaluation, now: u32) {
     // SAFETY: any bytes are a valid rule. `end_pass` notices if the element was removed and reused.
     let Some(entry) = (unsafe { RULES.get_ptr(&evaluation.key).map(|it| &*it) }) else {
         evaluation.in_list = false;
         return;
     };
-    if (evaluation.from..evaluation.index).contains(&entry.index) && matches(evaluation, &entry.rule) {
+    if (evaluation.from..evaluation.index).contains(&entry.index)
+        && matches(evaluation, &entry.rule)
+        && matches_list(evaluation, &entry.rule, now)
+    {
         record_match(evaluation, entry);
     }
     if entry.flags & RULE_LAST == 0 && entry.index < evaluation.index {
@@ -254,4 +264,29 @@ fn matches(evaluation: &Evaluation, rule: &Rule) -> bool {
         port => u32::from(rule.port_low) <= port && port <= u32::from(rule.port_high),
     };
     !has_allowed && protocol && port
+}
+
+/// Whether the far end is in the rule's address set or among its DNS names, if it has either.
+#[inline(always)]
+fn matches_list(evaluation: &mut Evaluation, rule: &Rule, now: u32) -> bool {
+    let [first, second, ..] = address::aligned(&rule.address);
+    match rule.prefix_length {
+        IN_ADDRESS_SET => longest_prefix(evaluation, first, 8 * size_of::<RouteKey>() as u32).is_some(),
+        BY_DNS_NAME => {
+            evaluation.by_name = true;
+            let key = Key::new(
+                KEY_BITS,
+                DnsKey {
+                    endpoint: evaluation.client,
+                    address: address::address(address::aligned(&evaluation.address)),
+                    id: [first, second],
+                },
+            );
+            let map = (&raw const DNS_GRANTS).cast_mut().cast();
+            // SAFETY: the key and the value have the map's types. `LpmTrie` has no method that returns a mutable value.
+            let used = unsafe { bpf_map_lookup_elem(map, (&raw const key).cast()).cast::<u32>().as_mut() };
+            used.map(|used| *used = now).is_some()
+        }
+        _ => true,
+    }
 }

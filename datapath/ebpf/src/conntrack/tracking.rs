@@ -7,7 +7,7 @@ use datapath_common::{CROWD, Connection, FLOW_REPLY, Reason, UNKNOWN_PORT};
 
 use super::connection::{Share, find, forget, keep, name, refresh, reverse, turn};
 use super::policy::{self, Ends, Opinion};
-use super::{events, expectation, flow, quota};
+use super::{events, expectation, flow, history, quota};
 use crate::base::entry;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
@@ -112,8 +112,14 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
     let mut opinion = evaluate(walk, tunnel, here);
     // Looking for a request only after a denial keeps ordinary connections cheap.
     let is_denied = matches!(opinion, Opinion::Denied | Opinion::Rejected);
-    if is_denied && !open && !walk.tracked.reply && expectation::matches(walk) {
+    if (is_denied || walk.records) && !open && !walk.tracked.reply && expectation::matches(walk) {
         opinion = evaluate(walk, tunnel, here);
+        // The history must not take a reply for a request to the client's port, but it must change no verdict either.
+        if !is_denied && !(opinion == Opinion::Allowed && history::is_likely_reply(walk)) {
+            reverse(&mut walk.tuple);
+            (walk.tracked.reply, walk.tracked.tftp) = (false, false);
+            opinion = evaluate(walk, tunnel, here);
+        }
     }
     match opinion {
         Opinion::Allowed if !open && quota::is_exhausted(walk) => Err(Reason::ConnectionQuota),

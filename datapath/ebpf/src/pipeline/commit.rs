@@ -13,7 +13,7 @@ use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::{IP_FRAGMENT, Walk};
 use crate::base::{tail_call, words};
-use crate::conntrack::{flow, fragment, tracking};
+use crate::conntrack::{flow, fragment, history, tracking};
 use crate::function::legs;
 use crate::nat::entries;
 use crate::output::encap::Tunnel;
@@ -44,6 +44,7 @@ fn try_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if !cached && icmp::kind(&walk.ip) != Kind::Error {
         // From here on, `cache` also depends on the connection's state.
         walk.any_client_port &= walk.cacheable();
+        history::record(walk, true);
         tracking::commit(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0);
         if walk.nat.stateful {
             entries::follow_connection(walk);

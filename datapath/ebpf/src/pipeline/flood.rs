@@ -23,6 +23,7 @@ use crate::base::packet::Packet;
 use crate::base::verdict::{TC_ACT_SHOT, Verdict};
 use crate::base::walk::Walk;
 use crate::base::{address, entry, leg};
+use crate::conntrack::history;
 use crate::conntrack::policy::{self, Ends, Opinion};
 use crate::function::legs;
 use crate::output::drop::{self, action};
@@ -250,7 +251,12 @@ fn receives(walk: &mut Walk, member: &FloodTarget) -> bool {
         initiator: false,
         responder: true,
     };
-    policy::ask(walk, rule_port(walk), false, asked) == Opinion::Allowed
+    let is_allowed = policy::ask(walk, rule_port(walk), false, asked) == Opinion::Allowed;
+    if is_allowed {
+        walk.history.endpoints[1] = member.endpoint;
+        history::record(walk, false);
+    }
+    is_allowed
 }
 
 /// The tunnel device for a peer that is encrypted, or whose next hop only the kernel can address, as on a VPN interface

@@ -16,7 +16,7 @@ use crate::base::verdict::Verdict;
 use crate::base::walk::{IP_EARLY, Walk};
 use crate::base::{entry, words};
 use crate::conntrack::policy::{self, Ends, Opinion};
-use crate::conntrack::{connection, expectation, fragment, limit};
+use crate::conntrack::{connection, expectation, fragment, history, limit};
 use crate::output::encap;
 use crate::output::send::load;
 use crate::parse::icmp::{self, Kind};
@@ -72,6 +72,7 @@ pub fn packet(packet: &mut Packet, walk: &mut Walk, port: &Port, segment: &Segme
     if policy::ask(walk, rule_port(walk), false, asked) != Opinion::Allowed {
         return Err(Reason::Policy);
     }
+    history::record(walk, false);
     expectation::record(walk);
     fragment::remember(walk);
     let load = load(packet, walk)?;

@@ -31,6 +31,7 @@ impl Maps {
         remove_matching(&self.step_flows, |key, _| is_gone(key.tuple.domain))?;
         remove_matching(&self.step_half_open, |key, _| is_gone(key.tuple.domain))?;
         remove_matching(&self.drop_samples, |key, _| is_gone(key.tuple.domain))?;
+        remove_matching(&self.history, |key, _| is_gone(key.domain))?;
         remove_matching(&self.choices, |key, _| is_gone(key.domain))?;
         remove_matching(&self.connections, |key, _| is_gone(key.domain))?;
         remove_matching(&self.half_open, |key, _| is_gone(key.domain))?;

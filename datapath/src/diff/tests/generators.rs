@@ -109,6 +109,7 @@ pub(crate) fn forwarding(name: &str, domain: u8, sketch: &DomainSpec) -> Forward
         edge: Default::default(),
         chains: Default::default(),
         connection_quota: None,
+        recording: None,
         dscp: None,
         encryption: Default::default(),
     };

@@ -145,6 +145,7 @@ impl Plan {
             versions: 1,
         });
         View {
+            address_sets: Default::default(),
             evpn: BTreeMap::new(),
             domain: self.domain(),
             spec: DomainSpec {

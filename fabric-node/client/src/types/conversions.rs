@@ -59,17 +59,21 @@ impl From<Decision> for DecidingRule {
         }: Decision,
     ) -> Self {
         let (policy, index) = rule.map(|(policy, index)| (policy.to_string(), index)).unzip();
-        let direction = if direction == forwarding::Direction::Egress {
-            Direction::Egress
-        } else {
-            Direction::Ingress
-        };
         Self {
-            direction,
+            direction: direction.into(),
             allows,
             rejects,
             policy,
             index,
+        }
+    }
+}
+
+impl From<forwarding::Direction> for Direction {
+    fn from(direction: forwarding::Direction) -> Self {
+        match direction {
+            forwarding::Direction::Ingress => Self::Ingress,
+            forwarding::Direction::Egress => Self::Egress,
         }
     }
 }

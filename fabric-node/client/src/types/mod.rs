@@ -28,6 +28,7 @@ pub mod observe;
 pub mod quarantine;
 pub mod recovery;
 pub mod routing;
+pub mod traffic;
 pub mod upgrade;
 pub mod version;
 pub mod watch;

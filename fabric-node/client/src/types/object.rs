@@ -11,6 +11,7 @@ use super::chain::StepStatus;
 use super::edge::{BackendStatus, EndpointPorts, GatewayNode};
 use super::observe::Flows;
 use super::routing::{BgpNodeStatus, EvpnStatus};
+use super::traffic::PastTraffic;
 use super::version::Version;
 
 /// A stored object with its status. Without `status` it is a valid manifest.
@@ -172,6 +173,9 @@ pub struct Apply {
     /// Validate and report what would change, without writing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// With `dry_run`: also test the change on the traffic history since this age, such as `7d`, or time (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
     /// Delete the other objects of the domains concerned, except those of other owners, Functions and the endpoints of
     /// containers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -224,6 +228,9 @@ pub struct Applied {
     /// In a dry run: the open connections that the change would cut. Absent if all hosts answered and there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<Flows>,
+    /// With `since`: the recorded connections that are allowed now, and would be denied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied: Option<PastTraffic>,
 }
 
 /// How many other nodes have a change on disk. The remaining nodes receive it when they become reachable.

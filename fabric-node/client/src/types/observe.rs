@@ -31,6 +31,9 @@ pub struct FlowEnd {
     pub port: u16,
     /// The endpoint or load balancer that has the address.
     pub name: Option<String>,
+    /// The names under which the initiator has looked up the address, the latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_names: Vec<String>,
 }
 
 impl fmt::Display for FlowEnd {
@@ -39,7 +42,10 @@ impl fmt::Display for FlowEnd {
             0 => self.address.fmt(f),
             port => SocketAddr::new(self.address, port).fmt(f),
         }?;
-        self.name.iter().try_for_each(|name| write!(f, " ({name})"))
+        self.name
+            .iter()
+            .chain(self.dns_names.first())
+            .try_for_each(|name| write!(f, " ({name})"))
     }
 }
 

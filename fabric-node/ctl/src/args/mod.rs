@@ -12,6 +12,7 @@ mod objects;
 mod observe;
 mod output;
 mod package;
+mod policy;
 mod qualified;
 mod quarantine;
 pub mod usage;
@@ -43,6 +44,7 @@ pub use self::objects::{CompareArgs, DeleteManyArgs, ListArgs};
 pub use self::observe::{CaptureArgs, FlowsArgs, TraceArgs};
 pub use self::output::Output;
 pub use self::package::{Language, PackageCommand};
+pub use self::policy::{PeriodArgs, PolicyCommand};
 pub use self::quarantine::QuarantineCommand;
 pub use self::user::{TokenCommand, UserArgs, UserCommand};
 
@@ -253,6 +255,10 @@ appears only once it is complete and verified. It contains no keys, history or h
     /// List connections or recent drops across hosts
     Flows(FlowsArgs),
 
+    /// Propose and review policies from a domain's traffic history
+    #[command(subcommand, arg_required_else_help = true)]
+    Policy(PolicyCommand),
+
     /// Capture an endpoint's packets as pcapng
     Capture(CaptureArgs),
 
@@ -344,6 +350,10 @@ pub struct ApplyArgs {
     /// Validate and list the objects that would change, without writing anything
     #[arg(long)]
     pub dry_run: bool,
+
+    /// With --dry-run, list the recorded traffic since then that the change would deny
+    #[arg(long, requires = "dry_run", value_name = "AGE|TIME")]
+    pub since: Option<String>,
 
     /// Wait until N other nodes have stored the change (exit code 75 after 20 s; the change is kept)
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]

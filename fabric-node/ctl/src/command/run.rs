@@ -7,6 +7,7 @@ mod edit;
 mod get;
 mod history;
 mod observe;
+mod policy;
 
 use std::io::Write;
 use std::path::Path;
@@ -138,6 +139,7 @@ pub async fn run(cli: Cli, out: &mut impl Write, err: &mut impl Write) -> Result
         }
         Command::Drops(args) if args.watch => watch::drops(&session.client, session.output, session.out).await,
         Command::Trace(args) => session.trace(args).await,
+        Command::Policy(command) => session.policy(command).await,
         Command::Flows(args) => session.flows(args).await,
         Command::Capture(args) => session.capture(args).await,
         Command::Console { port } => console::serve(session.client, port, session.out).await,

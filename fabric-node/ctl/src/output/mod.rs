@@ -9,3 +9,4 @@ pub(crate) mod quarantine;
 pub(crate) mod show;
 pub(crate) mod specs;
 pub(crate) mod tables;
+pub(crate) mod traffic;

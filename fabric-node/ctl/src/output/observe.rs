@@ -127,7 +127,7 @@ pub(crate) fn gaps(coverage: &Coverage, more: bool) -> Vec<String> {
         .collect()
 }
 
-fn rule(it: &DecidingRule) -> String {
+pub(super) fn rule(it: &DecidingRule) -> String {
     let (index, verdict) = (
         it.index.map(|it| format!("[{it}]")),
         match (it.allows, it.rejects) {
@@ -156,7 +156,7 @@ fn step(it: &DecidingStep) -> String {
 }
 
 /// The name of a variant in the API.
-fn word(value: impl Serialize) -> String {
+pub(super) fn word(value: impl Serialize) -> String {
     serde_json::json!(value).as_str().unwrap_or_default().into()
 }
 

@@ -59,7 +59,7 @@ fn policy(spec: &SecurityPolicySpec) -> String {
     fields(&head) + &section("Ingress", &ingress) + &section("Egress", &egress)
 }
 
-fn rows(rules: &[Rule]) -> impl Iterator<Item = Vec<String>> {
+pub(super) fn rows(rules: &[Rule]) -> impl Iterator<Item = Vec<String>> {
     rules.iter().enumerate().map(|(number, rule)| {
         let action = match rule.action {
             Action::Allow => "allow",
@@ -83,6 +83,8 @@ fn peer(peer: Option<&Peer>) -> String {
         Some(Peer::Cidrs(cidrs)) if cidrs.is_empty() => "nobody".to_owned(),
         Some(Peer::Cidrs(cidrs)) if cidrs.except().is_empty() => joined(cidrs.iter()),
         Some(Peer::Cidrs(cidrs)) => format!("{} except {}", joined(cidrs.iter()), joined(cidrs.except().iter())),
+        Some(Peer::AddressSets(sets)) => format!("address sets {}", joined(sets.iter())),
+        Some(Peer::DnsNames(names)) => joined(names.iter()),
         Some(Peer::Selector(by)) => selector(by),
     }
 }

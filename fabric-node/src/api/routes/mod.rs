@@ -15,6 +15,7 @@ pub mod openapi;
 pub(crate) mod quarantine;
 mod refresh;
 mod tokens;
+mod traffic;
 pub(crate) mod upgrade;
 mod users;
 mod watch;
@@ -76,6 +77,9 @@ pub fn router(backend: Arc<dyn Backend>, changes: TaskTracker) -> Router {
         .route("/v1/paths", get(observe::paths))
         .route("/v1/domains/{domain}/trace", get(observe::trace))
         .route("/v1/domains/{domain}/flows", get(observe::flows))
+        .route("/v1/domains/{domain}/traffic", get(traffic::traffic))
+        .route("/v1/domains/{domain}/proposal", get(traffic::proposal))
+        .route("/v1/domains/{domain}/unused-rules", get(traffic::unused_rules))
         .route("/v1/domains/{domain}/capture", post(observe::capture))
         .route("/v1/domains/{domain}/diff", get(history::diff))
         .route("/v1/domains/{domain}/rollback", post(history::rollback))

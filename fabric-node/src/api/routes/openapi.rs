@@ -74,6 +74,9 @@ use crate::api::types::kinds;
         observe::flows,
         observe::capture,
         observe::paths,
+        routes::traffic::traffic,
+        routes::traffic::proposal,
+        routes::traffic::unused_rules,
     )
 )]
 struct Document;

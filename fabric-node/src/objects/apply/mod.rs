@@ -38,7 +38,7 @@ use crate::write_lock::{Guard, Item};
 /// Timeout for all nodes to apply the change, if the request sets `wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a dry run would have written to domains that have endpoints.
+/// What a dry run would have written to domains that may have traffic.
 type DryRunWrites = Vec<(Label, BTreeMap<Key, Option<Body>>)>;
 
 /// Applies manifests, and returns once `replicas` other nodes have the objects on disk.
@@ -78,9 +78,10 @@ pub(crate) async fn apply(
         .collect();
     drop(documents);
     if request.dry_run {
-        let changed = plans
-            .iter_mut()
-            .filter(|it| !it.before().endpoints.is_empty() && it.order.batches.iter().any(|it| !it.is_empty()));
+        let changed = plans.iter_mut().filter(|it| {
+            (request.since.is_some() && it.before().spec.is_some() || !it.before().endpoints.is_empty())
+                && it.order.batches.iter().any(|it| !it.is_empty())
+        });
         let writes = changed
             .map(|it| (it.domain.clone(), it.order.batches.drain(..).flatten().collect()))
             .collect();

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use membership::id::Label;
 use overlay::admission::order::{self, Batches};
 use overlay::admission::privilege::protected_objects;
-use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, hazards, selectors};
+use overlay::admission::{self, Change, DeleteError, Outcome, Verdicts, dns_names, hazards, selectors};
 use overlay::catalogue::{Catalogue, Contents};
 use overlay::manifest::Document;
 use overlay::name::DomainName;
@@ -186,6 +186,7 @@ impl Plan {
                 }))
                 .map(|it| format!("domain {domain}: {it}")),
         );
+        warnings.extend(dns_names::warnings(domain, self.before(), &self.changes));
         if self.order.fenced && !self.before().endpoints.is_empty() {
             warnings.push(format!("domain {domain}: more than one batch of changes affects policy, so its traffic is denied while they are written"));
         }

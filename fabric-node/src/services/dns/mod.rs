@@ -1,5 +1,6 @@
 //! The resolver at each subnet's router address: its transports and per-endpoint limits.
 
+pub(super) mod answers;
 mod forward;
 pub(super) mod reply;
 pub(super) mod zone;
@@ -8,13 +9,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use datapath::{Reason, ServiceSender};
+use datapath::{DnsAnswers, Reason, ServiceSender};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use hickory_proto::op::ResponseCode;
 use smoltcp::socket::tcp::State;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::answers::Lookup;
 use self::zone::Answer;
 use super::frame::{Envelope, Payload, Request};
 use super::tcp::{Connection, Listener, Packets};
@@ -37,6 +40,7 @@ pub(super) struct Resolver {
     /// The permits for forwarded queries, by endpoint.
     forwards: HashMap<u32, Arc<Semaphore>>,
     listener: Listener,
+    answers: Arc<DnsAnswers>,
 }
 
 /// The context for answering one workload's queries.
@@ -45,15 +49,17 @@ struct Session {
     sender: Arc<ServiceSender>,
     workload: Arc<Workload>,
     forwards: Arc<Semaphore>,
+    answers: Arc<DnsAnswers>,
 }
 
 impl Resolver {
-    pub(super) fn new(directory: Directory, sender: Arc<ServiceSender>) -> Self {
+    pub(super) fn new(directory: Directory, sender: Arc<ServiceSender>, answers: Arc<DnsAnswers>) -> Self {
         Self {
             directory,
             sender,
             forwards: HashMap::new(),
             listener: Listener::default(),
+            answers,
         }
     }
 
@@ -63,6 +69,7 @@ impl Resolver {
             directory: self.directory.clone(),
             sender: self.sender.clone(),
             workload,
+            answers: self.answers.clone(),
             forwards: forwards
                 .or_insert_with(|| Arc::new(Semaphore::new(FORWARDS_MAX)))
                 .clone(),
@@ -183,14 +190,37 @@ impl Session {
 
     /// Resolves the rest of the query through the forwarders. If that fails, the answer stays a SERVFAIL.
     async fn complete(&self, mut answer: Answer) -> Answer {
-        if let Some((query, forwarders)) = answer.remaining.take() {
-            match (
-                self.forwards.try_acquire(),
-                HOST_FORWARDS.try_acquire(&self.workload.id.domain),
-            ) {
-                (Ok(_endpoint), Some(_domain)) => forward::resolve(query, &forwarders, &mut answer.response).await,
-                _ => self.sender.count_drop(self.workload.id, Reason::ServiceBusy, 0),
-            }
+        let Some((query, forwarders)) = answer.remaining.take() else {
+            return answer;
+        };
+        let (port, response) = (self.workload.id, &mut answer.response);
+        let lookup = Lookup::new(&self.answers, port, query.name.clone());
+        if self
+            .workload
+            .network
+            .services
+            .dns
+            .as_ref()
+            .is_some_and(|dns| !dns.forward.is_all())
+            && !lookup.has_rule()
+        {
+            // After REFUSED, musl would not try the rest of its search list.
+            response.metadata.response_code = ResponseCode::NXDomain;
+            self.sender.count_drop(port, Reason::ServiceRefused, 0);
+            return answer;
+        }
+        let (Ok(_endpoint), Some(_domain)) = (self.forwards.try_acquire(), HOST_FORWARDS.try_acquire(&port.domain))
+        else {
+            self.sender.count_drop(port, Reason::ServiceBusy, 0);
+            return answer;
+        };
+        // The domain's own records grant nothing, or an editor could open a protected policy.
+        let local = response.answers.len();
+        forward::resolve(query, &forwarders, response).await;
+        if lookup.learn(&response.answers[local..]).is_err() {
+            response.answers.clear();
+            response.metadata.response_code = ResponseCode::ServFail;
+            self.sender.count_drop(port, Reason::ServiceBusy, 0);
         }
         answer
     }

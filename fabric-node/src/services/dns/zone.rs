@@ -303,7 +303,7 @@ fn name(text: &str) -> Option<Name> {
 
 /// Formats a name in lower case, without the final dot. A dot within a label becomes `?`, so that it matches no known
 /// name.
-fn text(name: &Name) -> String {
+pub(super) fn text(name: &Name) -> String {
     let mut text = String::with_capacity(name.len());
     for label in name {
         text.extend(label.iter().map(|&byte| {

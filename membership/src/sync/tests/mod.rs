@@ -423,7 +423,7 @@ fn signature_is_bound_to_signer_and_record_type() {
     assert_eq!(Signed::verify(head.raw().clone(), &key(&one)).as_ref(), Ok(head));
     assert!(Signed::<crate::record::Head>::verify(head.raw().clone(), &key(&two)).is_err());
     assert!(Signed::<crate::record::Head>::verify(fact.raw().clone(), &key(&one)).is_err());
-    assert!(Raw::new(Bytes::from(vec![0; crate::record::RECORD_MAX + 1])).is_err());
-    let long = postcard::to_stdvec(&Bytes::from(vec![0; crate::record::RECORD_MAX + 1])).unwrap();
+    assert!(Raw::new(Bytes::from(vec![0; crate::record::LARGE_RECORD_MAX + 1])).is_err());
+    let long = postcard::to_stdvec(&Bytes::from(vec![0; crate::record::LARGE_RECORD_MAX + 1])).unwrap();
     assert!(postcard::from_bytes::<Raw>(&long).is_err());
 }

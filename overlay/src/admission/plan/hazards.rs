@@ -1,4 +1,4 @@
-//! Valid changes that cut off traffic through chains, and so deserve a warning.
+//! Valid changes that cut off traffic through chains or lose data, and so deserve a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +51,14 @@ pub fn of(before: &Contents, changes: &[Change]) -> Vec<String> {
                 "no endpoint lists {address}, the innerAddress of FloatingIP {name}"
             ));
         }
+    }
+    if before
+        .spec
+        .as_ref()
+        .zip(domain)
+        .is_some_and(|(old, new)| old.traffic_history.is_some() && new.traffic_history.is_none())
+    {
+        warnings.push("its traffic history is deleted unless trafficHistory is set again within a day".into());
     }
     for (name, function) in functions {
         if domain.is_some_and(|it| !it.trusted_signers.contains(&function.signer)) {

@@ -114,7 +114,7 @@ fn phases(before: &Contents, changes: &[Change], deleted: &[(Kind, Label)]) -> [
                 old.is_some()
                     || matches!(
                         new.kind(),
-                        Kind::Domain | Kind::SecurityPolicy | Kind::Function | Kind::Chain
+                        Kind::Domain | Kind::AddressSet | Kind::SecurityPolicy | Kind::Function | Kind::Chain
                     )
             }
         };

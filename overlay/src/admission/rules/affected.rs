@@ -33,7 +33,7 @@ pub(super) fn balancers<'a>(
                     node_ports.extend(spec.node_ports().map(|(_, port)| port));
                 }
             }
-            Kind::SecurityPolicy | Kind::Function | Kind::Chain => {}
+            Kind::AddressSet | Kind::SecurityPolicy | Kind::Function | Kind::Chain => {}
             Kind::Domain | Kind::Network | Kind::Router | Kind::Gateway | Kind::FloatingIP => return None,
         }
     }

@@ -1,6 +1,7 @@
 //! Checks the given objects against the state that the apply would produce. An existing conflict between two stored
 //! objects blocks neither other changes nor reapplying those objects unchanged.
 
+mod address_sets;
 mod addressing;
 mod affected;
 mod balancer_fields;
@@ -93,6 +94,8 @@ pub(super) fn check(
         let size = after.map_or(0, |spec| spec.encode().bytes.len());
         if size > BODY_MAX {
             match &object.spec {
+                // A full one fits a large record.
+                Spec::AddressSet(_) => {}
                 Spec::Endpoint(spec) if spec.metadata.as_ref().is_some_and(|it| !it.user_data.is_empty()) => {
                     check.refuse(index, "spec.metadata.userData", Rule::UserDataTooLarge(size));
                 }
@@ -116,12 +119,9 @@ pub(super) fn check(
                 check.router(index, &object.name, given);
                 check.routed_providers(index, given);
             }
-            Spec::SecurityPolicy(_)
-            | Spec::Gateway(_)
-            | Spec::FloatingIP(_)
-            | Spec::LoadBalancer(_)
-            | Spec::Function(_)
-            | Spec::Chain(_) => {}
+            Spec::AddressSet(given) => check.address_set(index, &object.name, given),
+            Spec::SecurityPolicy(given) => check.address_set_references(index, given),
+            Spec::Gateway(_) | Spec::FloatingIP(_) | Spec::LoadBalancer(_) | Spec::Function(_) | Spec::Chain(_) => {}
         }
     }
     check.refusals

@@ -86,7 +86,9 @@ impl Spec {
 #[must_use]
 pub fn protected_objects(contents: &Contents) -> BTreeSet<(Kind, Label)> {
     let policies = contents.policies.iter().filter(|(_, it)| it.protected);
-    let mut all = BTreeSet::from_iter(policies.map(|(name, _)| (Kind::SecurityPolicy, name.clone())));
+    let policies =
+        policies.flat_map(|(name, policy)| policy.references().into_iter().chain([(Kind::SecurityPolicy, name)]));
+    let mut all = BTreeSet::from_iter(policies.map(|(kind, name)| (kind, name.clone())));
     for (name, chain) in contents.chains.iter().filter(|(_, it)| it.protected) {
         let used = chain.references().into_iter().chain([(Kind::Chain, name)]);
         all.extend(used.map(|(kind, name)| (kind, name.clone())));
@@ -99,6 +101,14 @@ pub fn protected_objects(contents: &Contents) -> BTreeSet<(Kind, Label)> {
 pub fn protecting_chain<'a>(contents: &'a Contents, kind: Kind, name: &Label) -> Option<&'a Label> {
     let mut protected = contents.chains.iter().filter(|(_, it)| it.protected);
     let user = protected.find(|(_, chain)| chain.references().contains(&(kind, name)));
+    user.map(|(name, _)| name)
+}
+
+/// The protected policy that uses an address set. Only an admin may change such a set.
+#[must_use]
+pub fn protecting_policy<'a>(contents: &'a Contents, set: &Label) -> Option<&'a Label> {
+    let mut protected = contents.policies.iter().filter(|(_, policy)| policy.protected);
+    let user = protected.find(|(_, policy)| policy.references().contains(&(Kind::AddressSet, set)));
     user.map(|(name, _)| name)
 }
 
@@ -117,6 +127,15 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
             (
                 "spec.dns.forwarders",
                 json!(it.dns.as_ref().filter(|it| it.enabled).map(|it| &it.forwarders)),
+            ),
+            (
+                "spec.dns.forward",
+                json!(
+                    it.dns
+                        .as_ref()
+                        .map(|dns| dns.forward)
+                        .filter(|forward| !forward.is_all())
+                ),
             ),
             ("spec.evpn", json!(it.evpn)),
             ("spec.provider", json!(it.provider)),
@@ -165,7 +184,9 @@ fn privileged(spec: &Spec) -> Vec<(&'static str, Value)> {
                 ),
             ]
         }
-        Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) => Vec::new(),
+        Spec::AddressSet(_) | Spec::Router(_) | Spec::SecurityPolicy(_) | Spec::Function(_) | Spec::FloatingIP(_) => {
+            Vec::new()
+        }
     };
     settings.retain(|(_, value)| !value.is_null() && *value != json!([]));
     settings

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use membership::id::Label;
 use membership::record::BATCH_RECORDS_MAX;
 
+use super::address_sets::{PREFIXES_MAX, SETS_MAX};
 use super::chains::ChainFault;
 use super::edge_fault::EdgeFault;
 use crate::admission::BODY_MAX;
@@ -83,6 +84,12 @@ pub enum Rule {
     /// The Network is neither stored nor part of the apply.
     #[error("there is no network {0} in this domain; create it first, or in the same apply")]
     NoNetwork(Label),
+    #[error("there is no address set {0} in this domain; create it first, or in the same apply")]
+    NoAddressSet(Label),
+    #[error(
+        "a domain may have {SETS_MAX} address sets with {PREFIXES_MAX} prefixes in all, not {sets} with {prefixes}"
+    )]
+    TooManyAddressSets { sets: usize, prefixes: usize },
     /// Two networks of a router have overlapping subnets.
     #[error("{} of network {} overlaps {} of network {}, so one router cannot join both", .0.1, .0.0, .1.1, .1.0)]
     JoinsOverlap((Label, Subnet), (Label, Subnet)),

@@ -36,7 +36,7 @@ use crate::forwarding::condition::Conditions;
 use crate::forwarding::{Change, FdbEntry, Forwarding, Identity, Location, Rule};
 use crate::object::Kind;
 use crate::types::name::{DomainName, EndpointName, Mac, NetworkName, PolicyName, Vni};
-use crate::view::{PolicyVersion, View};
+use crate::view::{AddressSets, PolicyVersion, View};
 
 /// The incremental compiler's state for one domain on one host.
 #[derive(Debug)]
@@ -54,6 +54,8 @@ pub struct IncrementalState {
     policies: Policies,
     /// Saves decoding all policies when one changes.
     decoded_policies: BTreeMap<PolicyName, Vec<PolicyVersion>>,
+    /// Only a full compile changes them.
+    address_sets: AddressSets,
     identities: Identities,
     /// Only a full compile changes them.
     balancer_conditions: Conditions,
@@ -94,6 +96,7 @@ impl IncrementalState {
             policies,
             identities: Identities::default(),
             decoded_policies: view.policies.clone(),
+            address_sets: view.address_sets.clone(),
             balancer_conditions: of_balancers.map(|(key, it)| (key.clone(), it.clone())).collect(),
             balancer_addresses: balancers.flat_map(|spec| spec.addresses.iter().copied()).collect(),
             locations: Locations::default(),
@@ -174,6 +177,7 @@ impl IncrementalState {
             conditions: compiled.conditions,
             names: compiled.names,
             zone: compiled.zone,
+            recording: compiled.recording,
             ports: std::mem::take(&mut self.forwarding.ports),
             rules: std::mem::take(&mut self.forwarding.rules),
             edge: std::mem::take(&mut self.forwarding.edge),
@@ -198,6 +202,7 @@ impl IncrementalState {
             self.decoded_policies.remove(name);
         }
         self.decoded_policies.extend(std::mem::take(&mut part.view.policies));
+        part.view.address_sets.clone_from(&self.address_sets);
         let (policies, rules) = policies::compile(&part.view, &self.decoded_policies);
         let previous = std::mem::replace(&mut self.policies, policies);
         self.forwarding.default_policy = self.policies.default;

@@ -142,7 +142,12 @@ impl<'a> AffectedSearch<'a> {
         let records = self.records;
         let common = Kind::ALL
             .into_iter()
-            .filter(|kind| !matches!(kind, Kind::Endpoint | Kind::LoadBalancer | Kind::SecurityPolicy))
+            .filter(|kind| {
+                !matches!(
+                    kind,
+                    Kind::Endpoint | Kind::LoadBalancer | Kind::SecurityPolicy | Kind::AddressSet
+                )
+            })
             .flat_map(|kind| records.objects(kind.as_str()));
         let endpoints = self
             .visited

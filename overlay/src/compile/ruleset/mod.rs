@@ -17,7 +17,7 @@ use crate::forwarding::{Direction, GROUPS_MAX, Group, Peer, Protocol, RULES_MAX,
 use crate::object::SecurityPolicySpec;
 use crate::object::kinds::policy::{Action, Peer as PeerSpec, Rule as RuleSpec, Selector, Traffic};
 use crate::types::name::PolicyName;
-use crate::view::PolicyVersion;
+use crate::view::{AddressSets, PolicyVersion};
 
 /// A domain's compiled rules and their selectors.
 #[derive(Debug, Default)]
@@ -72,12 +72,19 @@ impl Size {
 
 impl Ruleset {
     /// Compiles the policies. If they exceed the limits, returns their size as the error.
-    pub(crate) fn of(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Result<Self, Size> {
+    pub(crate) fn of(
+        policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>,
+        address_sets: &AddressSets,
+    ) -> Result<Self, Size> {
         let runs = runs(policies);
         let specs = runs.iter().flat_map(|run| &run.parts).map(Part::spec);
         // An undecodable version becomes one deny rule in each direction.
         let rules = specs.clone().map(|it| it.map_or(2, count)).sum();
-        let mut builder = Builder::default();
+        let mut builder = Builder {
+            set: Self::default(),
+            numbers: BTreeMap::new(),
+            address_sets,
+        };
         if rules <= Size::MAX.rules {
             runs.iter().for_each(|run| builder.run(run));
         }
@@ -187,8 +194,8 @@ fn runs_of<'a>(policy: &'a PolicyName, versions: &'a [PolicyVersion]) -> Vec<Run
     priorities.into_iter().map(run).collect()
 }
 
-#[derive(Default)]
 struct Builder<'a> {
+    address_sets: &'a AddressSets,
     set: Ruleset,
     numbers: BTreeMap<&'a Selector, Group>,
 }
@@ -239,6 +246,14 @@ impl<'a> Builder<'a> {
             None => vec![Peer::Any],
             Some(PeerSpec::Selector(selector)) => vec![Peer::Group(self.group(selector))],
             Some(PeerSpec::Cidrs(cidrs)) => cidrs.matched().into_iter().map(Peer::Prefix).collect(),
+            Some(PeerSpec::DnsNames(names)) => vec![Peer::DnsNames(names.clone())],
+            Some(PeerSpec::AddressSets(names)) => {
+                // A set is missing after a concurrent deletion. The rule then fails closed.
+                let denies = matches!(rule.action, Action::Deny | Action::Reject);
+                let sets = names.iter().map(|name| self.address_sets.get(name).cloned());
+                sets.filter_map(|set| set.map(Peer::AddressSet).or(denies.then_some(Peer::Any)))
+                    .collect()
+            }
         }
     }
 
@@ -287,7 +302,7 @@ fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
     let subject = Some(&spec.applies_to).filter(|selector| !selector.is_empty());
     let peers = spec.rules.all().filter_map(|rule| match &rule.peer {
         Some(PeerSpec::Selector(selector)) => Some(selector),
-        Some(PeerSpec::Cidrs(_)) | None => None,
+        _ => None,
     });
     subject.into_iter().chain(peers)
 }
@@ -296,7 +311,8 @@ fn selectors_of(spec: &SecurityPolicySpec) -> impl Iterator<Item = &Selector> {
 fn count(spec: &SecurityPolicySpec) -> usize {
     let peers = |rule: &RuleSpec| match &rule.peer {
         Some(PeerSpec::Cidrs(cidrs)) => cidrs.matched().len(),
-        Some(PeerSpec::Selector(_)) | None => 1,
+        Some(PeerSpec::AddressSets(names)) => names.len(),
+        Some(PeerSpec::Selector(_) | PeerSpec::DnsNames(_)) | None => 1,
     };
     spec.rules
         .all()

@@ -23,7 +23,7 @@ fn policies(named: &[(&str, &[PolicyVersion])]) -> BTreeMap<PolicyName, Vec<Poli
 
 /// Formats each compiled rule as `policy i/n action direction`, where `i` indexes the policy's `n` concurrent versions.
 fn summarize(policies: &BTreeMap<PolicyName, Vec<PolicyVersion>>) -> Vec<String> {
-    let rules = Ruleset::of(policies).unwrap().rules;
+    let rules = Ruleset::of(policies, &AddressSets::new()).unwrap().rules;
     let line = |rule: &Rule| {
         let Rule {
             policy,
@@ -82,14 +82,20 @@ fn too_many_rules_are_rejected() {
         ])
     };
     assert_eq!(
-        Ruleset::of(&with(PolicyVersion::Deleted)).unwrap().rules.len(),
+        Ruleset::of(&with(PolicyVersion::Deleted), &AddressSets::new())
+            .unwrap()
+            .rules
+            .len(),
         RULES_MAX
     );
     for (more, rules) in [
         (valid_version(ALLOW), RULES_MAX + 1),
         (PolicyVersion::Unreadable, RULES_MAX + 2),
     ] {
-        assert_eq!(Ruleset::of(&with(more)).unwrap_err(), Size { groups: 0, rules });
+        assert_eq!(
+            Ruleset::of(&with(more), &AddressSets::new()).unwrap_err(),
+            Size { groups: 0, rules }
+        );
     }
 }
 
@@ -117,7 +123,7 @@ fn equal_selectors_are_one_group() {
         ))
     };
     let most = policies(&[("a", &[selecting(0, 200)]), ("b", &[selecting(100, 256)])]);
-    let ruleset = Ruleset::of(&most).unwrap();
+    let ruleset = Ruleset::of(&most, &AddressSets::new()).unwrap();
     let groups = |labels| ruleset.selectors.groups(&serde_norway::from_str(labels).unwrap());
     assert_eq!(
         (groups("{n: '150'}"), groups("{n: '255'}")),
@@ -134,7 +140,7 @@ fn computed_size_matches_compiled_rules() {
         "{appliesTo: {}, ingress: [{action: audit, from: {selector: {}}, protocol: icmp}, {action: audit, from: {selector: {}}, protocol: 47}]}",
     ] {
         let one = policies(&[("p", &[valid_version(spec)])]);
-        let mut ruleset = Ruleset::of(&one).unwrap();
+        let mut ruleset = Ruleset::of(&one, &AddressSets::new()).unwrap();
         let size = Size {
             groups: usize::from(ruleset.selectors.add(&Selector::default())),
             rules: ruleset.rules.len(),

@@ -174,7 +174,7 @@ fn ambiguous_and_oversized_input_is_refused_in_one_short_line() {
         ),
         (
             policy("ingress: [{action: deny, from: [a]}]"),
-            "a mapping with keys among selector, cidrs, except, not a list",
+            "a mapping with keys among selector, cidrs, except, addressSets, dnsNames, not a list",
         ),
         (
             policy(r#"ingress: [{action: deny, protocol: "x\e[31m\n"}]"#),

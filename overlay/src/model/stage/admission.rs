@@ -111,7 +111,7 @@ impl<'a> CheckedPacket<'a> {
     }
 
     /// The protocol fields that rules match for a flooded packet, which has no connection.
-    pub(crate) fn match_fields(&self) -> MatchFields {
+    pub(crate) fn match_fields(&self) -> MatchFields<'static> {
         let tuple = Tuple::of(self.ip.source, self.ip.destination, self.transport);
         MatchFields::for_packet(tuple, false, self.transport)
     }

@@ -36,7 +36,7 @@ pub(crate) fn check_non_ip(domain: &Forwarding) -> Result<(), Reason> {
 }
 
 /// The sender and protocol fields for the receivers' ingress rules; `None` if the frame bypasses rules.
-pub(crate) type PolicyInput<'a> = Option<(End<'a>, MatchFields)>;
+pub(crate) type PolicyInput<'a> = Option<(End<'a>, MatchFields<'a>)>;
 
 /// The local endpoints that get a copy, excluding the sender (B4).
 pub(crate) fn receivers(

@@ -19,7 +19,9 @@ pub(crate) struct End<'a> {
 
 /// The protocol fields of a connection that rules match.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct MatchFields {
+pub(crate) struct MatchFields<'a> {
+    /// The names under which the initiator has looked up the destination. The packet model has no resolver.
+    pub(crate) dns_names: &'a [String],
     protocol: u8,
     /// The responder's port.
     port: u16,
@@ -29,7 +31,7 @@ pub(crate) struct MatchFields {
     unknown: bool,
 }
 
-impl MatchFields {
+impl MatchFields<'_> {
     /// The fields of a connection to this destination. ICMP means an echo request.
     pub(crate) fn for_destination(protocol: u8, destination: SocketAddr) -> Self {
         let icmp = match (protocol, destination.is_ipv4()) {
@@ -40,6 +42,19 @@ impl MatchFields {
         Self {
             protocol,
             port: destination.port(),
+            icmp,
+            unknown: false,
+            dns_names: &[],
+        }
+    }
+
+    /// The fields of a recorded connection. For ICMP, `port` is type << 8 | code.
+    pub(crate) fn for_service(protocol: u8, port: u16) -> Self {
+        let icmp = matches!(protocol, 1 | 58).then(|| port.to_be_bytes().into());
+        Self {
+            dns_names: &[],
+            protocol,
+            port,
             icmp,
             unknown: false,
         }
@@ -58,6 +73,7 @@ impl MatchFields {
             protocol: initiator.protocol,
             port: initiator.destination.1,
             unknown: transport.content == Content::Unknown,
+            dns_names: &[],
             icmp,
         }
     }
@@ -68,7 +84,7 @@ pub(crate) fn allows(
     domain: &Forwarding,
     direction: Direction,
     ends: (End<'_>, End<'_>),
-    what: MatchFields,
+    what: MatchFields<'_>,
     audits: &mut Vec<Audit>,
 ) -> bool {
     deciding_rule(&domain.rules, direction, ends, what, audits)
@@ -79,13 +95,13 @@ pub(crate) fn allows(
 
 /// The rule that allows or denies a connection, unless the default policy does.
 pub(crate) fn deciding_rule<'a>(
-    rules: &'a [Rule],
+    rules: impl IntoIterator<Item = &'a Rule>,
     direction: Direction,
     (local, far): (End<'_>, End<'_>),
-    what: MatchFields,
+    what: MatchFields<'_>,
     audits: &mut Vec<Audit>,
 ) -> Option<&'a Rule> {
-    let rules: Vec<&Rule> = rules.iter().filter(|rule| rule.direction == direction).collect();
+    let rules: Vec<&Rule> = rules.into_iter().filter(|rule| rule.direction == direction).collect();
     rules
         .chunk_by(|a, b| a.policy == b.policy && a.version <= b.version)
         .find_map(|policy| decide(policy, local, far, what, audits))
@@ -97,7 +113,7 @@ fn decide<'a>(
     policy: &[&'a Rule],
     local: End<'_>,
     far: End<'_>,
-    what: MatchFields,
+    what: MatchFields<'_>,
     audits: &mut Vec<Audit>,
 ) -> Option<&'a Rule> {
     let versions = policy.first()?.versions;
@@ -120,12 +136,14 @@ fn decide<'a>(
     None
 }
 
-fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: MatchFields) -> bool {
+fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: MatchFields<'_>) -> bool {
     let subject = rule.subject.is_none_or(|group| local.groups.contains(&group));
     let peer = match &rule.peer {
         Peer::Any => true,
         Peer::Group(group) => far.groups.contains(group),
         Peer::Prefix(prefix) => prefix.contains(&far.address),
+        Peer::AddressSet(set) => set.covers(far.address),
+        Peer::DnsNames(names) => what.dns_names.iter().any(|name| names.matches(name)),
     };
     subject
         && peer
@@ -138,7 +156,7 @@ fn matches(rule: &Rule, local: End<'_>, far: End<'_>, what: MatchFields) -> bool
 
 /// Matches a fragment with unknown ports (F3): an allow rule matches if it covers any port, a deny rule if it covers
 /// all.
-fn matches_unknown_ports(rule: &Rule, what: MatchFields) -> bool {
+fn matches_unknown_ports(rule: &Rule, what: MatchFields<'_>) -> bool {
     let (example, all) = match &rule.protocol {
         Protocol::Tcp(ports) | Protocol::Udp(ports) | Protocol::Sctp(ports) => (
             MatchFields {
@@ -159,7 +177,7 @@ fn matches_unknown_ports(rule: &Rule, what: MatchFields) -> bool {
     matches_protocol(&rule.protocol, example) && (rule.action == Action::Allow || rule.action != Action::Audit && all)
 }
 
-fn matches_protocol(protocol: &Protocol, what: MatchFields) -> bool {
+fn matches_protocol(protocol: &Protocol, what: MatchFields<'_>) -> bool {
     match protocol {
         Protocol::Any => true,
         Protocol::Tcp(ports) => what.protocol == 6 && ports.contains(&what.port),

@@ -36,6 +36,8 @@ pub struct Tracer {
     pub learned: BTreeMap<NodeId, Vec<(IpNet, String)>>,
     /// What hosts have reported about a destination. Without a report, a host is assumed to have a route.
     pub routing: BTreeMap<(NodeId, IpAddr), HostRouting>,
+    /// The names under which an endpoint has looked up an address, as its host has reported them.
+    pub dns_names: BTreeMap<(Label, IpAddr), Vec<String>>,
     /// The FDB keys of the host ports.
     host_port_keys: Vec<(Vni, Mac)>,
     /// Stands for any external machine of a network with EVPN or a provider.
@@ -124,6 +126,7 @@ impl Tracer {
             .filter(|(_, it)| host::is_host_port(&view, &it.endpoint));
         let mut tracer = Self {
             routing: BTreeMap::new(),
+            dns_names: BTreeMap::new(),
             host_port_keys: host_ports.map(|(key, _)| *key).collect(),
             machines: machines.collect(),
             learned: BTreeMap::new(),

@@ -22,6 +22,7 @@ use crate::view::View;
 pub struct Check {
     direction: Direction,
     tuple: Tuple,
+    dns_names: Vec<String>,
     /// The endpoint whose rules apply, and its peer unless that is outside.
     pub ends: [Option<EndpointName>; 2],
 }
@@ -75,23 +76,23 @@ impl Check {
             groups: groups[end],
             evaluated: true,
         });
-        let rule = deciding_rule(
-            rules,
-            direction,
-            ends.into(),
-            MatchFields::for_destination(protocol, destination),
-            &mut Vec::new(),
-        );
-        Decision {
+        let mut fields = MatchFields::for_destination(protocol, destination);
+        fields.dns_names = &self.dns_names;
+        let rule = deciding_rule(rules, direction, ends.into(), fields, &mut Vec::new());
+        Decision::new(direction, rule, default)
+    }
+}
+
+impl Decision {
+    pub(crate) fn new(direction: Direction, rule: Option<&Rule>, default: DefaultPolicy) -> Self {
+        Self {
             direction,
             allows: rule.map_or(default == DefaultPolicy::Allow, |it| it.action == Action::Allow),
             rejects: rule.is_some_and(|it| it.action == Action::Reject),
             rule: rule.map(|it| (it.policy.clone(), it.number)),
         }
     }
-}
 
-impl Decision {
     pub(super) fn message(&self) -> String {
         let direction = if self.direction == Direction::Egress {
             "egress"
@@ -117,6 +118,11 @@ impl Tracer {
         let check = Check {
             direction,
             tuple: path.tuple,
+            dns_names: self
+                .dns_names
+                .get(&(name.clone(), path.tuple.destination.ip()))
+                .cloned()
+                .unwrap_or_default(),
             ends: ends.map(|it| Some(it?.station.endpoint.clone())),
         };
         let groups = ends.map(|it| it.map_or(&NO_GROUPS, |it| &it.station.groups));

@@ -21,7 +21,7 @@ use self::router::RouterV1;
 use super::kinds::domain::{DefaultPolicy, Description, Encapsulation};
 use super::kinds::endpoint::{AllowedAddresses, Source};
 use super::kinds::network::UnknownUnicast;
-use super::{DomainSpec, EndpointSpec, Kind, NetworkSpec, Spec, SpecError};
+use super::{AddressSetSpec, DomainSpec, EndpointSpec, Kind, NetworkSpec, Spec, SpecError};
 use crate::types::name::{Mac, Mtu, ValueError, Vni};
 use crate::types::prefix::Prefix;
 use crate::types::subnet::Subnet;
@@ -99,6 +99,14 @@ struct EndpointV2 {
     allowed: Vec<PrefixV1>,
 }
 
+/// As text, the prefixes of a full set would not fit a record.
+#[derive(Serialize, Deserialize)]
+struct AddressSetV1 {
+    cidrs: Vec<PrefixV1>,
+    description: Description,
+    owner: Option<Label>,
+}
+
 /// Wraps another body with the time at which the object acquired its exclusive resources. See `object::age`.
 #[derive(Serialize, Deserialize)]
 struct TimestampedV3 {
@@ -128,6 +136,7 @@ impl Spec {
             Self::Endpoint(spec) if frozen => body(2, &EndpointV2::from(spec)),
             Self::Router(spec) if frozen => body(1, &RouterV1::from(spec)),
             Self::SecurityPolicy(spec) if frozen => body(1, &PolicyV1::from(spec)),
+            Self::AddressSet(spec) => body(1, &AddressSetV1::from(spec)),
             _ => numbered::encode(self),
         }
     }
@@ -141,6 +150,7 @@ impl Spec {
             (Kind::Network, 2) => Ok(Self::Network(read::<NetworkV2>(body)?.try_into()?)),
             (Kind::Endpoint, 1) => Ok(Self::Endpoint(read::<EndpointV1>(body)?.try_into()?)),
             (Kind::Endpoint, 2) => Ok(Self::Endpoint(read::<EndpointV2>(body)?.try_into()?)),
+            (Kind::AddressSet, 1) => Ok(Self::AddressSet(read::<AddressSetV1>(body)?.try_into()?)),
             (Kind::Router, 1) => Ok(Self::Router(read::<RouterV1>(body)?.try_into()?)),
             (Kind::SecurityPolicy, 1) => Ok(Self::SecurityPolicy(read::<PolicyV1>(body)?.try_into()?)),
             (Kind::Network | Kind::Endpoint | Kind::Gateway, TIMESTAMPED_VERSION) => match read::<TimestampedV3>(body)?
@@ -206,6 +216,35 @@ pub(crate) fn read<T: DeserializeOwned>(body: &Body) -> Result<T, BodyError> {
         Ok(value)
     } else {
         Err(BodyError::Trailing(rest.len()))
+    }
+}
+
+impl From<AddressSetSpec> for AddressSetV1 {
+    fn from(
+        AddressSetSpec {
+            cidrs,
+            description,
+            owner,
+        }: AddressSetSpec,
+    ) -> Self {
+        Self {
+            cidrs: cidrs.iter().map(encode_prefix).collect(),
+            description,
+            owner,
+        }
+    }
+}
+
+impl TryFrom<AddressSetV1> for AddressSetSpec {
+    type Error = BodyError;
+
+    fn try_from(wire: AddressSetV1) -> Result<Self, BodyError> {
+        let cidrs: Vec<Prefix> = wire.cidrs.into_iter().map(decode_prefix).collect::<Result<_, _>>()?;
+        Ok(Self {
+            cidrs: cidrs.try_into()?,
+            description: wire.description,
+            owner: wire.owner,
+        })
     }
 }
 

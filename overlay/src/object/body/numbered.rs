@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::BodyError;
 use crate::object::definition::Field;
+use crate::object::policy::Peer;
 use crate::object::{Kind, Spec};
 
 /// The body version of this encoding, for every kind.
@@ -34,6 +35,12 @@ impl Spec {
 
     fn nested_version_8_field(&self) -> Option<&'static str> {
         match self {
+            Self::SecurityPolicy(spec) => spec.rules.all().find_map(|rule| match rule.peer {
+                Some(Peer::AddressSets(_)) => Some("addressSets"),
+                Some(Peer::DnsNames(_)) => Some("egress.to.dnsNames"),
+                _ => None,
+            }),
+            Self::Network(spec) if spec.dns.as_ref().is_some_and(|dns| !dns.forward.is_all()) => Some("dns.forward"),
             Self::Network(spec) if !spec.evpn.as_ref()?.dhcp_servers.is_empty() => Some("evpn.dhcpServers"),
             Self::Endpoint(spec) if spec.binding.as_ref()?.fixed_node().is_none() => Some("binding without node"),
             Self::Endpoint(spec) if spec.binding.as_ref()?.transparent => Some("binding.transparent"),

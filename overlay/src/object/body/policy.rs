@@ -147,6 +147,8 @@ impl From<&Rule> for RuleV1 {
         let peer = rule.peer.as_ref().map(|peer| match peer {
             Peer::Selector(selector) => PeerV1::Selector(selector.clone().into()),
             Peer::Cidrs(cidrs) => PeerV1::Cidrs(cidrs.iter().map(encode_prefix).collect()),
+            // Nor is one with these.
+            Peer::AddressSets(_) | Peer::DnsNames(_) => PeerV1::Cidrs(Vec::new()),
         });
         let (traffic, description) = ((&rule.traffic).into(), rule.description.clone().into());
         Self {

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::dscp::{Dscp, DscpSchema};
 pub use super::quota::Quota;
+pub use super::retention::Retention;
 use crate::function::Signer;
 use crate::object::SpecError;
 use crate::object::bounded::Bounded;
@@ -93,6 +94,10 @@ pub struct DomainSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<DscpSchema>)]
     pub dscp: Option<Dscp>,
+    /// How long the hosts keep who connected to whom, from 1h to 90d. Removing the field deletes the history a day later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub traffic_history: Option<Retention>,
     /// The tool or team that manages the object; see `apply --owner`. An apply that omits it keeps the stored owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -116,6 +121,7 @@ impl Definition for DomainSpec {
         Field::new(6, "encryption").since(7),
         Field::new(7, "owner").since(7),
         Field::new(8, "dscp").since(8),
+        Field::new(9, "trafficHistory").since(8),
     ];
     const COLUMNS: &[Column] = &[
         ("POLICY", Cell::Spec("defaultPolicy")),

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::object::SpecError;
 use crate::types::hash::Hash;
 
+/// The label in which the endpoint of a Kubernetes pod has the pod's namespace.
+pub(crate) const POD_NAMESPACE: &str = "kube.fabric/namespace";
+
 /// Up to 32 key-value pairs, sorted by key. Every host stores the labels of every endpoint, so they are boxed without
 /// spare capacity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

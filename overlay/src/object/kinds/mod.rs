@@ -1,5 +1,6 @@
 //! One module per kind, and the field types that they share.
 
+pub mod address_set;
 pub(crate) mod allowed_addresses;
 pub mod chain;
 pub mod dhcp_options;
@@ -16,6 +17,7 @@ pub mod metadata;
 pub mod network;
 pub mod policy;
 mod quota;
+mod retention;
 pub mod router;
 pub mod services;
 pub mod vlan;

@@ -91,10 +91,32 @@ pub struct Dns {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub forwarders: Bounded<Forwarder, 4>,
+    /// Which queries are forwarded; all if unset. Only an admin may change it.
+    #[serde(default, skip_serializing_if = "Forward::is_all")]
+    pub forward: Forward,
     /// Static records.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<DnsRecord>)]
     pub records: Bounded<Record, 256>,
+}
+
+/// The outside names that a resolver looks up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = DnsForward)]
+#[serde(rename_all = "lowercase")]
+pub enum Forward {
+    /// Any name.
+    #[default]
+    All,
+    /// Only those in the `dnsNames` of the endpoint's rules. Others do not exist.
+    Allowed,
+}
+
+impl Forward {
+    #[must_use]
+    pub fn is_all(&self) -> bool {
+        *self == Self::All
+    }
 }
 
 /// Why a DHCP or DNS setting is invalid.

@@ -11,7 +11,7 @@ use super::{Session, dry_run, replicas_parameter};
 use crate::args::{ApplyArgs, CompareArgs};
 use crate::command::files;
 use crate::error::Problem;
-use crate::output::{changes, observe, tables};
+use crate::output::{changes, observe, tables, traffic};
 
 /// Manifests larger than this many bytes get a progress bar.
 const LARGE: usize = 256 * 1024;
@@ -27,6 +27,7 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             objects: Vec::new(),
             wait: args.wait,
             dry_run: args.dry_run,
+            since: args.since,
             prune: args.prune,
             owner: args.owner.as_ref().map(ToString::to_string),
             progress_id,
@@ -49,8 +50,13 @@ impl<O: Write, E: Write> Session<'_, O, E> {
             return self.applied(answer, args.replicas);
         }
         self.show(&answer, |answer| {
-            dry_run(&tables::applied(answer)) + &answer.cut.as_ref().map(observe::cut).unwrap_or_default()
+            dry_run(&tables::applied(answer))
+                + &answer.cut.as_ref().map(observe::cut).unwrap_or_default()
+                + &answer.denied.as_ref().map(traffic::denied).unwrap_or_default()
         })?;
+        if let Some(denied) = &answer.denied {
+            self.warn(&traffic::gaps(&denied.gaps))?;
+        }
         if let Some(cut) = &answer.cut {
             self.warn(&observe::gaps(&cut.coverage, cut.more))?;
         }

@@ -206,7 +206,7 @@ fn label(text: &str) -> Result<Label, Problem> {
         .map_err(|error| Problem::Api(ApiError::bad_request(error.to_string())))
 }
 
-fn path(domain: &str, resource: &str, query: &impl Serialize) -> io::Result<String> {
+pub(super) fn path(domain: &str, resource: &str, query: &impl Serialize) -> io::Result<String> {
     Ok(format!(
         "/v1/domains/{domain}/{resource}?{}",
         serde_urlencoded::to_string(query).map_err(io::Error::other)?

@@ -18,10 +18,24 @@ pub enum PolicyError {
     /// `from` in an egress rule.
     #[error("egress rules use `to`; `from` belongs in an ingress rule")]
     FromInEgress,
-    /// A peer has neither or both of `selector` and `cidrs`.
-    #[error("specify either `selector` or `cidrs`; omit the field to match any peer")]
+    /// A peer has no key, or several.
+    #[error(
+        "specify one of `selector`, `cidrs`, `addressSets` and `dnsNames` per rule; omit the field to match any peer"
+    )]
     Peer,
-    #[error("`except` applies only to `cidrs`; to exclude endpoints, use a selector with NotIn")]
+    #[error(
+        "expected a name such as api.example.org or \"*.example.org\", not {0:?}; `*` must be the whole first label, addresses belong in `cidrs`, and ports in `ports`"
+    )]
+    DnsName(String),
+    #[error("`dnsNames` apply only to egress rules, because they match what the endpoint has looked up")]
+    NamesInIngress,
+    #[error(
+        "`dnsNames` can only allow or audit, because a client could evade a denial by using the address; builtin/dns-filter blocks names"
+    )]
+    DenyByName,
+    #[error(
+        "`except` applies only to `cidrs`; to exclude endpoints, use a selector with NotIn, and otherwise an earlier rule"
+    )]
     ExceptWithout,
     #[error("{0} in `except` must be a smaller part of one of the `cidrs`")]
     ExceptOutside(Prefix),

@@ -1,6 +1,7 @@
 //! SecurityPolicy: ordered rules for the connections of the endpoints that it applies to.
 
 mod cidrs;
+mod dns_names;
 mod error;
 mod ports;
 mod rule;
@@ -16,11 +17,12 @@ use utoipa::{PartialSchema, ToSchema};
 
 use self::rule::{Egress, Ingress};
 use super::domain::Description;
-use crate::object::SpecError;
 use crate::object::definition::{Cell, Column, Definition, Field};
 use crate::object::present::{optional, present};
+use crate::object::{Kind, SpecError};
 
 pub use cidrs::Cidrs;
+pub use dns_names::DnsNames;
 pub use error::PolicyError;
 pub use ports::{PortRange, Ports};
 pub use rule::{Action, Peer, Rule, Traffic};
@@ -65,6 +67,11 @@ impl Definition for SecurityPolicySpec {
         ("EGRESS", Cell::Count("egress")),
         ("PROTECTED", Cell::Spec("protected")),
     ];
+
+    fn references(&self) -> Vec<(Kind, &Label)> {
+        let sets = self.rules.all().flat_map(Rule::address_sets);
+        sets.map(|name| (Kind::AddressSet, name)).collect()
+    }
 }
 
 impl SecurityPolicySpec {

@@ -1,13 +1,16 @@
 //! A SecurityPolicy rule: its action, peer and protocol match.
 
+use membership::id::Label;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::PolicyError;
 use super::cidrs::Cidrs;
+use super::dns_names::DnsNames;
 use super::ports::{PortRange, Ports, Scalar};
 use super::selector::Selector;
 use crate::object::SpecError;
+use crate::object::bounded::Bounded;
 use crate::object::kinds::domain::Description;
 use crate::object::present::optional;
 
@@ -37,6 +40,22 @@ pub struct Rule {
     pub description: Description,
 }
 
+impl Rule {
+    pub(crate) fn address_sets(&self) -> &[Label] {
+        match &self.peer {
+            Some(Peer::AddressSets(names)) => names,
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn dns_names(&self) -> Option<&DnsNames> {
+        match &self.peer {
+            Some(Peer::DnsNames(names)) => Some(names),
+            _ => None,
+        }
+    }
+}
+
 /// The remote side of the connections that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RawPeer", into = "RawPeer")]
@@ -45,6 +64,10 @@ pub enum Peer {
     Selector(Selector),
     /// Any address in these prefixes. An empty list matches nothing.
     Cidrs(Cidrs),
+    /// Any address in these AddressSets.
+    AddressSets(Bounded<Label, 16>),
+    /// The addresses that the resolver has given the endpoint for these names.
+    DnsNames(DnsNames),
 }
 
 /// The protocol and destination ports that a rule matches.
@@ -64,10 +87,10 @@ pub enum Traffic {
     Number(u8),
 }
 
-/// The remote side of a connection: either `selector` or `cidrs`.
-#[derive(Clone, Serialize, Deserialize, ToSchema)]
+/// The remote side of a connection: one of `selector`, `cidrs`, `addressSets` and `dnsNames`.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = PolicyPeer)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct RawPeer {
     /// Selects endpoints of the domain by label.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
@@ -81,33 +104,42 @@ struct RawPeer {
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>)]
     except: Option<Cidrs>,
+    /// The names of AddressSets.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
+    address_sets: Option<Bounded<Label, 16>>,
+    /// In egress rules that allow or audit: outside names that the endpoint looks up through Fabric's resolver. A leading
+    /// `*` stands for one or more labels.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<String>)]
+    dns_names: Option<DnsNames>,
 }
 
 impl TryFrom<RawPeer> for Peer {
     type Error = PolicyError;
 
     fn try_from(raw: RawPeer) -> Result<Self, PolicyError> {
-        match (raw.selector, raw.cidrs) {
-            (_, None) if raw.except.is_some() => Err(PolicyError::ExceptWithout),
-            (Some(selector), None) => Ok(Self::Selector(selector)),
-            (None, Some(cidrs)) => cidrs.without(raw.except.unwrap_or_default()).map(Self::Cidrs),
-            (None, None) | (Some(_), Some(_)) => Err(PolicyError::Peer),
+        match (raw.selector, raw.cidrs, raw.address_sets, raw.dns_names) {
+            (_, None, ..) if raw.except.is_some() => Err(PolicyError::ExceptWithout),
+            (Some(selector), None, None, None) => Ok(Self::Selector(selector)),
+            (None, Some(cidrs), None, None) => cidrs.without(raw.except.unwrap_or_default()).map(Self::Cidrs),
+            (None, None, Some(sets), None) => Ok(Self::AddressSets(sets)),
+            (None, None, None, Some(names)) => Ok(Self::DnsNames(names)),
+            _ => Err(PolicyError::Peer),
         }
     }
 }
 
 impl From<Peer> for RawPeer {
     fn from(peer: Peer) -> Self {
-        let (selector, cidrs) = match peer {
-            Peer::Selector(selector) => (Some(selector), None),
-            Peer::Cidrs(cidrs) => (None, Some(cidrs)),
-        };
-        let except = cidrs.as_ref().and_then(Cidrs::exceptions);
-        Self {
-            selector,
-            cidrs,
-            except,
+        let mut raw = Self::default();
+        match peer {
+            Peer::Selector(selector) => raw.selector = Some(selector),
+            Peer::Cidrs(cidrs) => (raw.except, raw.cidrs) = (cidrs.exceptions(), Some(cidrs)),
+            Peer::AddressSets(sets) => raw.address_sets = Some(sets),
+            Peer::DnsNames(names) => raw.dns_names = Some(names),
         }
+        raw
     }
 }
 
@@ -249,6 +281,7 @@ impl TryFrom<Raw> for Ingress {
     fn try_from(mut raw: Raw) -> Result<Self, SpecError> {
         match raw.to {
             Some(_) => Err(PolicyError::ToInIngress.into()),
+            None if matches!(raw.from, Some(Peer::DnsNames(_))) => Err(PolicyError::NamesInIngress.into()),
             None => {
                 let peer = raw.from.take();
                 raw.rule(peer).map(Self)
@@ -263,6 +296,13 @@ impl TryFrom<Raw> for Egress {
     fn try_from(mut raw: Raw) -> Result<Self, SpecError> {
         match raw.from {
             Some(_) => Err(PolicyError::FromInEgress.into()),
+            None if matches!(
+                (raw.action, &raw.to),
+                (Action::Deny | Action::Reject, Some(Peer::DnsNames(_)))
+            ) =>
+            {
+                Err(PolicyError::DenyByName.into())
+            }
             None => {
                 let peer = raw.to.take();
                 raw.rule(peer).map(Self)
