@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::api;
-use fabric_tests::deadline::DEADLINE;
+use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::{output, run};
 use serde_json::{Value, json};
@@ -33,6 +33,15 @@ pub(super) fn check_every_operation(lab: &Lab) -> Result<()> {
         // Gives both domains a drop counter.
         ensure!(output(&lab.netns(workload), "ping -c 1 -W 0.05 10.0.0.77").is_err());
     }
+    // A proposal needs recorded traffic.
+    lab.must_apply(
+        "fab1",
+        "{kind: Domain, name: red, spec: {defaultPolicy: allow, trafficHistory: 1d}}",
+    )?;
+    output(&lab.netns("red-web-2"), "ping -c 2 -i 0.1 -w 30 10.0.0.11")?;
+    eventually("the ping is recorded", || {
+        lab.ctl("fab2", &["policy", "propose", "red", "--by", "app"])
+    })?;
     let status = lab.json("fab1", &["status"])?;
     let server = format!(
         "peer.{}.fabric.internal",
@@ -118,6 +127,7 @@ impl Operation {
             ("{node}", "absent"),
             ("{id}", "1"),
             ("/watch", "/watch?seconds=0"),
+            ("/proposal", "/proposal?by=app"),
             ("/diff", "/diff?at=1s"),
             ("/trace", "/trace?source=web-1&destination=web-2&protocol=icmp"),
         ];
