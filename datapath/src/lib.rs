@@ -65,7 +65,7 @@ pub use self::monitor::drops::{DropCount, reasons};
 pub use self::monitor::gateway::bgp::{BgpStatus, LearnedRoutes, WantedBgp, WantedBgpNode};
 pub use self::monitor::gateway::{GATEWAY_INTERVAL, GatewayMonitor, UplinkStatus, WantedUplink};
 pub use self::monitor::history::{SightedEnd, Sighting, Sightings};
-pub use self::monitor::nat_gc::inbound::InboundConnection;
+pub use self::monitor::nat_gc::inbound::{InboundConnection, InboundScan};
 pub use self::monitor::nat_gc::{NAT_LINGER, NatTables, PortUse};
 pub use self::monitor::observe::{FlowEvents, LiveTrace, Observed, Observer, Outcome, RuleMatch, StepDrop};
 pub use self::monitor::probe::{PROBE_INTERVAL, PathState, PathVerdict, Prober};

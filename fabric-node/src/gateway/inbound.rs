@@ -45,14 +45,14 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
     let mut pause = REST;
     loop {
         sleep(pause).await;
-        let domains = domains(&context.reconcile, context.membership.id());
+        let mut domains = domains(&context.reconcile, context.membership.id());
         if domains.is_empty() || context.membership.upgrade().agreed < SINCE {
             reported.clear();
             continue;
         }
         let (tables, started) = (tables.clone(), Instant::now());
-        let mut open = match spawn_blocking(move || tables.inbound_connections()).await {
-            Ok(Ok(open)) => open,
+        let mut scans = match spawn_blocking(move || tables.inbound_connections()).await {
+            Ok(Ok(scans)) => scans,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot read the connections from outside");
                 continue;
@@ -67,8 +67,10 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
                 .map(|member| member.id),
         );
         let mut updates = Vec::new();
-        for domain in &domains {
-            let open = Arc::new(open.remove(&domain.local_id).unwrap_or_default());
+        for domain in &mut domains {
+            let scan = scans.remove(&domain.local_id).unwrap_or_default();
+            domain.endpoints.retain(|endpoint| scan.backends.contains(endpoint));
+            let (domain, open) = (&*domain, Arc::new(scan.open));
             for node in domain.gateway_nodes.intersection(&live) {
                 let (key, open) = ((domain.name.clone(), *node), open.clone());
                 let before = reported.remove(&key).unwrap_or_default();
@@ -111,7 +113,7 @@ fn domains(reconcile: &Handle, here: NodeId) -> Vec<Domain> {
 
 /// Sends the difference between two lists, and returns whether the node has recorded all of it.
 async fn report(context: &Context, domain: &Domain, node: NodeId, before: &Connections, open: &Connections) -> bool {
-    // The connections of a backend that has left this host are not closed: they have migrated, or need a reset.
+    // The connections of a backend that has no port here are not closed: they have migrated, or need a reset.
     let closed = before
         .difference(open)
         .filter(|connection| domain.endpoints.contains(&connection.backend));

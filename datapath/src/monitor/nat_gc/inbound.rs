@@ -42,6 +42,15 @@ struct UdpSession {
     period: u32,
 }
 
+/// The result of a search for one domain's inbound connections.
+#[derive(Debug, Default)]
+pub struct InboundScan {
+    /// The FDB keys of the endpoints that had a port here. The scan says nothing about the connections of others.
+    pub backends: BTreeSet<(Vni, Mac)>,
+    /// Their open connections.
+    pub open: BTreeSet<InboundConnection>,
+}
+
 impl InboundConnection {
     fn key(&self, domain: u32, protocol: u32) -> ConnectionKey {
         ConnectionKey {
@@ -56,7 +65,7 @@ impl InboundConnection {
 
 impl NatTables {
     /// The connections to this host's backends that are at least a second old, by the domain's local ID.
-    pub fn inbound_connections(&self) -> Result<BTreeMap<u32, BTreeSet<InboundConnection>>, Error> {
+    pub fn inbound_connections(&self) -> Result<BTreeMap<u32, InboundScan>, Error> {
         const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
         let (edges, now) = (self.edges.current(), seconds());
         let backends: HashMap<_, _> = edges.values().flat_map(|edge| local_endpoints(&edge.local)).collect();
@@ -65,10 +74,13 @@ impl NatTables {
                 && entry.flags & TRANSLATION_TFTP == 0
                 && elapsed(entry.created, now) > 1
         };
-        let mut connections = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut scans = BTreeMap::<_, InboundScan>::new();
+        for ((domain, ..), backend) in &backends {
+            scans.entry(*domain).or_default().backends.insert(*backend);
+        }
         for (key, entry) in self.translations.read_matching(is_wanted)? {
             if let Some(backend) = backends.get(&(entry.domain, zone_of(&key, &entry), entry.opposite.source)) {
-                connections.entry(entry.domain).or_default().insert(InboundConnection {
+                scans.entry(entry.domain).or_default().open.insert(InboundConnection {
                     backend: *backend,
                     client: SocketAddr::new(ip(key.source), (key.ports >> 16) as u16),
                     frontend: SocketAddr::new(ip(key.destination), key.ports as u16),
@@ -80,7 +92,7 @@ impl NatTables {
                 });
             }
         }
-        Ok(connections)
+        Ok(scans)
     }
 }
 
