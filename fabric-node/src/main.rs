@@ -4,13 +4,14 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
+use datapath::MapLargeBuffers;
 use fabric_node::exit::Exit;
 use fabric_node::{daemon, node_args};
 
 /// Compiling a domain of 100,000 endpoints causes a short memory peak on several threads. mimalloc returns that memory
 /// to the kernel, which halves the resident size afterwards.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: MapLargeBuffers<mimalloc::MiMalloc> = MapLargeBuffers(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
     // Huge pages multiply the resident size of a small heap. The daemon also works with them.

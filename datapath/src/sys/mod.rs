@@ -1,5 +1,6 @@
 //! Netlink, namespaces and system calls.
 
+pub(crate) mod allocator;
 pub(crate) mod bpf_syscall;
 pub(crate) mod capture;
 pub(crate) mod devices;

@@ -1,0 +1,111 @@
+//! Keeps very large buffers out of the heap.
+//!
+//! mimalloc copies a buffer that grows, and keeps freed memory for a while. For a vector of a million entries, that
+//! multiplies the peak resident size. A mapping of its own grows without a copy, and is released at once.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::{copy_nonoverlapping, null_mut};
+
+use nix::libc;
+
+const MAPPED_MIN: usize = 4 << 20;
+const PAGE_MIN: usize = 4096;
+
+/// An allocator that maps buffers of 4 MiB or more directly, and leaves the others to `Heap`.
+#[derive(Debug)]
+pub struct MapLargeBuffers<Heap>(pub Heap);
+
+fn is_mapped(layout: Layout) -> bool {
+    layout.size() >= MAPPED_MIN && layout.align() <= PAGE_MIN
+}
+
+fn null_if_failed(address: *mut libc::c_void) -> *mut u8 {
+    if address == libc::MAP_FAILED {
+        null_mut()
+    } else {
+        address.cast()
+    }
+}
+
+fn map_zeroed(size: usize) -> *mut u8 {
+    let (protection, flags) = (
+        libc::PROT_READ | libc::PROT_WRITE,
+        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
+    );
+    // SAFETY: a new anonymous mapping overlaps nothing.
+    null_if_failed(unsafe { libc::mmap(null_mut(), size, protection, flags, -1, 0) })
+}
+
+// SAFETY: callers pass a buffer's current layout, which tells where it came from. Mappings are aligned to a page.
+unsafe impl<Heap: GlobalAlloc> GlobalAlloc for MapLargeBuffers<Heap> {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if is_mapped(layout) {
+            return map_zeroed(layout.size());
+        }
+        // SAFETY: the caller's guarantees are passed on.
+        unsafe { self.0.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if is_mapped(layout) {
+            return map_zeroed(layout.size());
+        }
+        // SAFETY: the caller's guarantees are passed on.
+        unsafe { self.0.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, buffer: *mut u8, layout: Layout) {
+        if is_mapped(layout) {
+            // SAFETY: it is a mapping of this size.
+            unsafe { libc::munmap(buffer.cast(), layout.size()) };
+        } else {
+            // SAFETY: it came from the heap.
+            unsafe { self.0.dealloc(buffer, layout) };
+        }
+    }
+
+    unsafe fn realloc(&self, buffer: *mut u8, old: Layout, size: usize) -> *mut u8 {
+        let Ok(new) = Layout::from_size_align(size, old.align()) else {
+            return null_mut();
+        };
+        match (is_mapped(old), is_mapped(new)) {
+            // SAFETY: it came from the heap.
+            (false, false) => unsafe { self.0.realloc(buffer, old, size) },
+            // SAFETY: it is a mapping of the old size.
+            (true, true) => {
+                null_if_failed(unsafe { libc::mremap(buffer.cast(), old.size(), size, libc::MREMAP_MAYMOVE) })
+            }
+            // SAFETY: the two buffers are distinct, and both hold the bytes copied.
+            _ => unsafe {
+                let moved = self.alloc(new);
+                if !moved.is_null() {
+                    copy_nonoverlapping(buffer, moved, size.min(old.size()));
+                    self.dealloc(buffer, old);
+                }
+                moved
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contents_survive_resizing_across_the_threshold() {
+        let (allocator, mut layout) = (MapLargeBuffers(std::alloc::System), Layout::new::<u8>());
+        // SAFETY: each access is within the buffer's current size.
+        unsafe {
+            let mut buffer = allocator.alloc(layout);
+            for size in [MAPPED_MIN - 1, MAPPED_MIN, 3 * MAPPED_MIN + 1, MAPPED_MIN + 1, 100] {
+                buffer.write_bytes(7, layout.size());
+                buffer = allocator.realloc(buffer, layout, size);
+                let kept = size.min(layout.size());
+                assert!(std::slice::from_raw_parts(buffer, kept) == vec![7; kept], "{size}");
+                layout = Layout::array::<u8>(size).unwrap();
+            }
+            allocator.dealloc(buffer, layout);
+        }
+    }
+}
