@@ -71,8 +71,8 @@ unsafe impl<Heap: GlobalAlloc> GlobalAlloc for MapLargeBuffers<Heap> {
         match (is_mapped(old), is_mapped(new)) {
             // SAFETY: it came from the heap.
             (false, false) => unsafe { self.0.realloc(buffer, old, size) },
-            // SAFETY: it is a mapping of the old size.
             (true, true) => {
+                // SAFETY: it is a mapping of the old size.
                 null_if_failed(unsafe { libc::mremap(buffer.cast(), old.size(), size, libc::MREMAP_MAYMOVE) })
             }
             // SAFETY: the two buffers are distinct, and both hold the bytes copied.

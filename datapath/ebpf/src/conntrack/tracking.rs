@@ -115,7 +115,8 @@ pub fn authorize(walk: &mut Walk, tunnel: bool, here: bool) -> Result<(), Reason
     if (is_denied || walk.records) && !open && !walk.tracked.reply && expectation::matches(walk) {
         opinion = evaluate(walk, tunnel, here);
         // The history must not take a reply for a request to the client's port, but it must change no verdict either.
-        if !is_denied && !(opinion == Opinion::Allowed && history::is_likely_reply(walk)) {
+        let may_be_expected = is_denied || (opinion == Opinion::Allowed && history::is_likely_reply(walk));
+        if !may_be_expected {
             reverse(&mut walk.tuple);
             (walk.tracked.reply, walk.tracked.tftp) = (false, false);
             opinion = evaluate(walk, tunnel, here);
