@@ -90,7 +90,8 @@ fn aborted(lab: &Lab) -> Result<()> {
     pair.works_at("fab3")
         .context("after a frame from another MAC address")?;
     guest.endpoint("fab2", "detach")?;
-    inject(guest.rarp())?;
+    // The detached interface is down. Its peer returns ENOBUFS until the kernel has processed the loss of carrier.
+    eventually("the announcement is sent", || inject(guest.rarp()))?;
     pair.tenant.ctl("fab2", "endpoint detach aborted/client --local")?;
     pair.tenant.ctl("fab2", "endpoint detach aborted/nobody --local")?;
     pair.tenant
