@@ -5,19 +5,19 @@
 
 # row  goal for Fabric/OVN  description; the guest measures in this order
 readonly INSTRUCTION_ROWS=(
-    'idle 1 one idle second'
-    'round-trip 0.52 TCP round trip'
-    'packet 0.46 64-byte UDP packet'
-    'connection 0.55 short TCP connection'
+    'idle 1.2 one idle second'
+    'round-trip 0.57 TCP round trip'
+    'packet 0.50 64-byte UDP packet'
+    'connection 0.60 short TCP connection'
     'megabyte - 1 MiB of bulk TCP'
     'balancer:round-trip - load balancer, round trip'
     'balancer:packet - load balancer, 64-byte packet'
-    'balancer:connection - load balancer, short connection'
+    'balancer:connection 0.68 load balancer, short connection'
     'nat:round-trip - source NAT, round trip'
     'nat:packet - source NAT, 64-byte packet'
-    'nat:connection - source NAT, short connection'
+    'nat:connection 0.70 source NAT, short connection'
 )
-readonly SETUPS=(raw minimal ovn fabric wireguard encrypted bridge provider previous)
+readonly SETUPS=(raw minimal ovn fabric wireguard vxlan_wg encrypted bridge provider previous)
 
 instructions_usage() {
     cat <<'USAGE'
@@ -25,8 +25,9 @@ usage: tests/bench.sh instructions [--setups SETUP,…] [--rows ROW,…] [--prof
                                    [--rounds 1] [--seconds 120] [--json FILE] [--markdown FILE]
 Counts instructions per operation in a QEMU guest, and prints Fabric/OVN beside each goal. Machine load has no effect.
 --setups   only these: raw, a veth; minimal, an eBPF tunnel; ovn, with the kernel datapath; fabric; wireguard, the bare
-           kernel module; encrypted, Fabric with that module; bridge, a VLAN on Linux bridges with stateful nftables
-           rules; provider, that VLAN as a provider network; previous, fabric with the binaries in FABRIC_PREVIOUS
+           kernel module; vxlan_wg, bridges and VXLAN devices over that module; encrypted, Fabric with that module;
+           bridge, a VLAN on Linux bridges with stateful nftables rules; provider, that VLAN as a provider network;
+           previous, fabric with the binaries in FABRIC_PREVIOUS
 --rows     only these: idle, round-trip, packet, connection, megabyte; for OVN and Fabric also balancer:OPERATION and
            nat:OPERATION, where OPERATION is round-trip, packet or connection
 --profile  also print for each row: symbols, the instructions by function; lookups, the eBPF map operations by table;
@@ -52,7 +53,7 @@ instructions() {
             *) others+=("$1") && shift ;;
         esac
     done
-    [[ "$setups " =~ ^((raw|minimal|ovn|fabric|wireguard|encrypted|bridge|provider|previous) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
+    [[ "$setups " =~ ^((raw|minimal|ovn|fabric|wireguard|vxlan_wg|encrypted|bridge|provider|previous) )+$ ]] || usage_error "--setups takes ${SETUPS[*]}"
     [[ $setups != *previous* || -n ${FABRIC_PREVIOUS:-} ]] || usage_error "the set-up previous needs FABRIC_PREVIOUS"
     [[ $profile =~ ^((symbols|lookups|memory)(,|$))*$ ]] || usage_error "--profile takes symbols, lookups and memory"
     prepare_rows instructions "${INSTRUCTION_ROWS[*]%% *}" "${others[@]}"
@@ -72,6 +73,7 @@ instructions() {
     done
     add_ratios fabric ovn
     add_ratios wireguard encrypted
+    add_ratios vxlan_wg encrypted
     add_ratios provider bridge
     add_ratios fabric previous 100
     mapfile -t goals < <(instruction_goals)
@@ -91,7 +93,8 @@ guest_image() {
         fabric | encrypted | provider)
             programs+=("$(tool fabric-node)" "$(tool fabricctl)") commands+=(bpftool) modules+=(vxlan geneve sch_ingress cls_bpf tun)
             ;;&
-        wireguard | encrypted) commands+=(wg) modules+=(wireguard) ;;
+        vxlan_wg) modules+=(bridge vxlan) ;;&
+        wireguard | vxlan_wg | encrypted) commands+=(wg) modules+=(wireguard) ;;
     esac
     [[ $profile != *symbols* ]] || commands+=(perf)
     mapfile -t -O "${#programs[@]}" programs < <(type -P "${commands[@]}")
@@ -160,6 +163,8 @@ instruction_goals() {
         done
         echo "$row@fabric/ovn <= $goal $what: fabric / ovn"
         echo "$row@wireguard/encrypted - - $what: wireguard / encrypted"
+        [[ $row == megabyte ]] && goal=1 || goal=-
+        echo "$row@vxlan_wg/encrypted >= $goal $what: vxlan_wg / encrypted"
         [[ $row == packet || $row == connection ]] && goal=1 || goal=-
         echo "$row@provider/bridge <= $goal $what: provider / bridge"
         [[ $row != idle ]] && goal=101 || goal=-

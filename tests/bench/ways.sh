@@ -6,11 +6,12 @@
 #   minimal       the least eBPF program that tunnels (datapath/ebpf/src/bin/minimal.rs)
 #   bridge_vxlan  the kernel's bridge and vxlan device
 #   bridge_nft    the same with nftables and connection tracking, rules as in routed.yaml
+#   vxlan_wg      bridge_vxlan inside WireGuard
 #   fabric        the fabric: one network that allows all (overview), or routed behind rules (datapath)
 #
 # shellcheck disable=SC2154,SC2034 # id and repo are set by bench.sh; the other files read what is set here
 
-readonly WORKLOAD_MTU=1430
+readonly WORKLOAD_MTU=1430 ENCRYPTED_MTU=1350
 
 # Which namespaces and addresses a way joins: client, server, address of the server. And the devices that its packets
 # meet, as "namespace device": of the client's side, of the server's, and the one where the server's side takes packets
@@ -86,15 +87,14 @@ make_pair() {
     arriving[$way]="$id-$way-h2 eth0"
 }
 
-# make_bridges WAY NET: a bridge and a vxlan device on each host.
+# make_bridges WAY NET [TUNNEL]: a bridge and a vxlan device on each host, optionally with the addresses TUNNEL1 and TUNNEL2.
 make_bridges() {
-    local way=$1 net=$2 n host
+    local way=$1 net=$2 tunnel=${3:-192.0.2.$2} n host
     make_pair "$way" "$net"
     for n in 1 2; do
         host=$id-$way-h$n
         ip -n "$host" link add br0 type bridge
-        ip -n "$host" link add vxlan0 type vxlan id 7 dstport 4789 \
-            local "192.0.2.$net$n" remote "192.0.2.$net$((3 - n))"
+        ip -n "$host" link add vxlan0 type vxlan id 7 dstport 4789 local "$tunnel$n" remote "$tunnel$((3 - n))"
         ip -n "$host" link set vxlan0 master br0 up
         ip -n "$host" link set work master br0
         ip -n "$host" link set br0 up
@@ -106,6 +106,36 @@ make_bridge_vxlan() {
     make_bridges bridge_vxlan 10
     for n in 1 2; do
         bridge_rules "$id-bridge_vxlan-h$n" 0
+    done
+}
+
+make_vxlan_wg() {
+    local n host
+    mtu=$ENCRYPTED_MTU
+    make_bridges vxlan_wg 14 10.51.0.
+    add_wireguard "vw$$-" "$id-vxlan_wg-h" 192.0.2.14
+    for n in 1 2; do
+        host=$id-vxlan_wg-h$n
+        bridge_rules "$host" 0
+        ip -n "$host" address add "10.51.0.$n/24" dev "vw$$-$n"
+        ip -n "$host" link set "vw$$-$n" up
+        ip -n "$id-vxlan_wg-w$n" link set eth0 mtu "$mtu"
+    done
+}
+
+# add_wireguard DEVICE HOST ADDRESS: two peers, whose names and addresses are the arguments followed by 1 and 2.
+# wireguard-go needs device names that are unique on the machine.
+add_wireguard() {
+    local n
+    local -a keys=('' "$(wg genkey)" "$(wg genkey)")
+    for n in 1 2; do
+        if ! ip -n "$2$n" link add "$1$n" type wireguard 2>/dev/null; then
+            nsenter --net="/run/netns/$2$n" wireguard-go -f "$1$n" &>/dev/null &
+            holders+=("$!")
+            within 10 test -S "/run/wireguard/$1$n.sock" || die "wireguard-go does not start"
+        fi
+        in_namespace "$2$n" wg set "$1$n" listen-port 51820 private-key <(echo "${keys[n]}") \
+            peer "$(wg pubkey <<<"${keys[3 - n]}")" endpoint "$3$((3 - n)):51820" allowed-ips 10.0.0.0/8
     done
 }
 

@@ -4,15 +4,12 @@
 
 # Each device has its socket on a host, and is the only interface of a workload.
 make_wireguard() {
-    local n other
-    local -a keys=('' "$(wg genkey)" "$(wg genkey)") addresses=('' "$CLIENT" "$SERVER")
+    local n
+    local -a addresses=('' "$CLIENT" "$SERVER")
     make_hosts
+    add_wireguard wg h 192.0.2.
     for n in 1 2; do
-        other=$((3 - n))
-        ip -n "h$n" link add wg0 type wireguard
-        in_namespace "h$n" wg set wg0 listen-port 51820 private-key <(echo "${keys[n]}") \
-            peer "$(wg pubkey <<<"${keys[other]}")" endpoint "192.0.2.$other:51820" allowed-ips "${addresses[other]}"
-        ip -n "h$n" link set wg0 netns "w$n" name eth0
+        ip -n "h$n" link set "wg$n" netns "w$n" name eth0
         bring_up "w$n" "${addresses[n]}/16"
     done
     mtu=1420
@@ -22,5 +19,5 @@ make_encrypted() {
     sed -i 's/defaultPolicy: deny/&, encryption: required/' /bench/domain.yaml
     make_fabric
     ctl h1 encryption status --wait | grep -q '1 of 1' || die "the domain is not encrypted"
-    mtu=1350
+    mtu=$ENCRYPTED_MTU
 }

@@ -41,8 +41,6 @@ spec: { addresses: [$VIRTUAL], ports: [{ port: 5011 }, { protocol: udp, port: 50
 YAML
 }
 
-fabric_no_balancer() { ctl h1 delete loadbalancer service -d bench; }
-
 fabric_nat() {
     ctl h1 apply --wait -f - <<YAML
 kind: Gateway

@@ -2,7 +2,7 @@
 # The guest's init for `tests/bench.sh instructions`: builds one set-up, checks it, measures it and powers off.
 # The kernel's command line sets $setup, $rows, $profiles and $seconds. The host reads lines that start with "sample" or "profile".
 #
-# OVN and Fabric have the same topology. Their files define SETUP_balancer, SETUP_no_balancer, SETUP_nat and SETUP_disturbances.
+# OVN and Fabric have the same topology. Their files define SETUP_balancer, SETUP_nat and SETUP_disturbances.
 #
 #   w1 (net1) ─ h1 ─ h2 ─ w2 (net2)
 #                     └─ ext0 ─ outside
@@ -47,6 +47,7 @@ main() {
     use_path plain
     ! has_policy || check_policy
     for row in ${rows//,/ }; do
+        if has_router && [[ $row != idle && ! -e /run/netns/outside ]]; then add_services; fi
         if [[ $row == *:* ]]; then
             has_router || continue
             [[ $row == "$path":* ]] || use_path "${row%:*}"
@@ -86,20 +87,26 @@ bring_up() {
     ip -n "$1" link set eth0 up
 }
 
-# use_path plain|balancer|nat: a load balancer or gateway exists only for its own rows, because it can slow other traffic.
+# Most domains have a load balancer and a gateway, which can also slow the traffic that does not use them.
+add_services() {
+    ipv4_namespace outside
+    ip -n h2 link add ext0 up type veth peer name eth0 netns outside
+    bring_up outside "$OUTSIDE/24"
+    "${setup}_balancer"
+    "${setup}_nat"
+    # Waits until the gateway is active.
+    use_path nat
+    use_path plain
+    check_policy
+}
+
+# use_path plain|balancer|nat
 use_path() {
-    [[ ${path:-} != balancer ]] || "${setup}_no_balancer"
     path=$1 from=${client[$setup]} to=${server[$setup]} connect=${address[$setup]} listen=${address[$setup]} offset=0
     case $path in
         plain) peer=$(ip -n "$from" -4 -o address show eth0 | awk -F '[ /]+' '{ print $4 }') ;;
-        balancer) connect=$VIRTUAL offset=10 && "${setup}_balancer" ;;
-        nat)
-            to=outside connect=$OUTSIDE listen=$OUTSIDE peer=$SNAT
-            ipv4_namespace outside
-            ip -n h2 link add ext0 up type veth peer name eth0 netns outside
-            bring_up outside "$OUTSIDE/24"
-            "${setup}_nat"
-            ;;
+        balancer) connect=$VIRTUAL offset=10 ;;
+        nat) to=outside connect=$OUTSIDE listen=$OUTSIDE peer=$SNAT ;;
     esac
     load_command round-trip
     within 60 timeout 3 "${load[@]}" >/dev/null || die "the $path path carries no traffic"

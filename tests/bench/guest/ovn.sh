@@ -84,8 +84,6 @@ ovn_balancer() {
     ovn_sync
 }
 
-ovn_no_balancer() { ovn-nbctl lb-del tcp -- lb-del udp; }
-
 # A distributed gateway port on the second host.
 ovn_nat() {
     on_ovn_host h2 ovs-vsctl add-br br-ext -- add-port br-ext ext0 -- set open . external_ids:ovn-bridge-mappings=outside:br-ext
