@@ -59,6 +59,7 @@ usage: tests/bench.sh datapath [--rounds 100] [--seconds 0.2] [--rows ROW,…] [
 Compares the fabric (routed, behind stateful rules) with a raw veth, the least eBPF program that tunnels, and the kernel's
 bridge and vxlan device without and with nftables, in turns in one run. Prints ratios (medians of the rounds' ratios)
 with 95 % confidence intervals beside the goals, and medians with CPU time per byte, round trip, packet or connection.
+Fabric's domain also has a gateway and a load balancer, which the traffic does not use.
 --seconds  duration of a sample. The row functions rounds it up to whole seconds, and takes at most 15 rounds
 --rows     only these: tcp_stream tcp_request_response udp_request_response udp_64_byte_packets connections ebpf_time
            functions fleet scale (scale: 100,000 endpoints and 500 interfaces; functions: third-party ones that do nothing; fleet: what changes cost on three hosts in a domain of --endpoints endpoints, after all rounds)
@@ -140,6 +141,7 @@ make_ways() {
     local way
     [[ -n ${needed[*]}$with_functions ]] || return 0
     make_fabric_routed
+    make_translated
     for way in "${needed[@]}"; do
         [[ $way == fabric ]] || "make_$way"
     done

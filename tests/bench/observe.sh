@@ -6,7 +6,7 @@
 readonly OBSERVE_GOALS=(
     'trace_ms <= 300 fabricctl trace at 10,000 endpoints, ms'
     'log_rate - - new TCP connections with the flow log on both hosts, 1/s'
-    'log_ratio - - the same / without the log'
+    'log_ratio >= 0.85 the same / without the log'
     'log_missing <= 0 their open and close records: expected minus written'
     'udp_rate >= 19900 new UDP flows, paced at 20,000, 1/s'
     'udp_missing <= 0 their open records: expected minus written'
@@ -42,34 +42,52 @@ observe_trace() {
     done
 }
 
+# A second lab has no flow log.
 observe_log() {
-    local round host without rate opened lines
+    local name host
     make_fabric_routed
-    start_servers fabric
-    lab exec fab1 -- fabricctl apply --wait -f - <<<'{kind: Domain, name: bench, spec: {defaultPolicy: allow}}' >&2
-    without=$(connections fabric)
+    id=$id-p make_fabric_routed unlogged
+    start_servers fabric unlogged
+    for name in "$id" "$id-p"; do
+        id=$name lab exec fab1 -- fabricctl apply --wait -f - <<<'{kind: Domain, name: bench, spec: {defaultPolicy: allow}}' >&2
+    done
     for host in fab1 fab2; do
         printf '[flow_log]\npath = "%s"\nmax_size = "4 GiB"\n' "$samples.$host" >>"/run/fabric-lab/$id/$host/config.toml"
         lab stop "$host" >&2
         lab start "$host" >&2
     done
+    log_connections
+    log_udp_flows
+    state_sample log_lost "$(for host in fab1 fab2; do curl -fsS --unix-socket "$(api_of "$host")" http://localhost/metrics; done |
+        awk '$1 == "fabric_flow_log_lost_total" { sum += $2 } END { print sum }')"
+}
+
+# Odd rounds measure the lab without the log first, and even rounds last.
+log_connections() {
+    local round without rate opened lines
     for ((round = 1; round <= rounds; round++)); do
+        ((round % 2 == 0)) || without=$(connections unlogged)
         opened=$(active_opens)
         rate=$(connections fabric)
         opened=$(($(active_opens) - opened))
         sleep 3
         lines=$(cat "$samples".fab[12] | grep -cE '^\{"event":"(open|close)"')
         rm "$samples".fab[12]
+        ((round % 2 == 1)) || without=$(connections unlogged)
         state_sample log_rate "$rate"
         state_sample log_ratio "$(jq -n "$rate / $without")"
         state_sample log_missing $((4 * opened - lines))
+    done
+}
+
+log_udp_flows() {
+    local round
+    for ((round = 1; round <= rounds; round++)); do
         state_sample udp_rate "$(udp_flows "$round")"
         sleep 3
         state_sample udp_missing $((2 * 20000 * seconds - $(cat "$samples".fab[12] | grep -c '^{"event":"open"')))
         rm "$samples".fab[12]
     done
-    state_sample log_lost "$(for host in fab1 fab2; do curl -fsS --unix-socket "$(api_of "$host")" http://localhost/metrics; done |
-        awk '$1 == "fabric_flow_log_lost_total" { sum += $2 } END { print sum }')"
 }
 
 # The connections that the client's kernel has opened.

@@ -9,7 +9,7 @@ readonly SERVICE_GOALS=(
     'udp_64_byte_packets:nat/fabric >= 0.97 64-byte UDP: NAT / routed'
     'udp_64_byte_packets:balancer/fabric >= 0.97 64-byte UDP: load balancer / routed'
     'udp_64_byte_packets:nat/bridge_nat >= 2.0 64-byte UDP: NAT / bridge+vxlan+nftables NAT'
-    'connections:nat/bridge_nat >= 1.0 new connections: NAT / bridge+vxlan+nftables NAT'
+    'connections:nat/bridge_nat >= 1.2 new connections: NAT / bridge+vxlan+nftables NAT'
     'udp_64_byte_packets:nat - - 64-byte UDP through NAT, packets/s'
     'connections:nat - - new connections through NAT, 1/s'
     'syn_retransmissions <= 0 SYN retransmissions through NAT, all rounds'

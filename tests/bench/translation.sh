@@ -19,7 +19,11 @@ services_traffic() {
         compare_ways "$round" connections bridge_nat nat
         say "round $round of $rounds"
     done
-    state_sample syn_retransmissions "$(from_client nat nstat -asz TcpExtTCPSynRetrans | awk 'NR == 2 { print $2 }')"
+    state_sample syn_retransmissions "$(syn_retransmissions nat)"
+}
+
+syn_retransmissions() {
+    from_client "$1" nstat -asz TcpExtTCPSynRetrans | awk 'NR == 2 { print $2 }'
 }
 
 # The rounds follow each other without a pause, so the later ones find the ports and tables in use.
@@ -73,7 +77,8 @@ make_translated() {
 kind: Gateway
 domain: bench
 name: out
-spec: { router: core, mode: nat, nodes: [fab2], interface: ext0, nextHops: [203.0.113.1], snatAddresses: [203.0.113.10] }
+spec: { router: core, mode: nat, nodes: [fab2], interface: ext0, nextHops: [203.0.113.1], snatAddresses: [203.0.113.10],
+        addressPool: [203.0.113.16/28] }
 ---
 kind: LoadBalancer
 domain: bench
@@ -82,7 +87,7 @@ spec: { addresses: [10.20.2.100], ports: [{ port: 5201 }, { protocol: udp, port:
         backends: { addresses: [10.20.2.12] } }
 YAML
     client+=([nat]=$id-client [balancer]=$id-client) server+=([balancer]=$id-server) address+=([balancer]=10.20.2.100)
-    within 30 from_client nat ping -nq -c 1 -W 1 203.0.113.1 >/dev/null || die "the gateway does not forward"
+    within 30 in_namespace "$id-client" ping -nq -c 1 -W 1 203.0.113.1 >/dev/null || die "the gateway does not forward"
 }
 
 # The first host filters statefully, as Fabric does. The second routes and masquerades.

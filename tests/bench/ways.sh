@@ -216,6 +216,7 @@ make_fabric_routed() {
 # The same with the binaries in FABRIC_PREVIOUS, in a lab of its own.
 make_previous() {
     id=$id-p FABRIC_BIN=$FABRIC_PREVIOUS make_fabric_routed previous
+    id=$id-p FABRIC_BIN=$FABRIC_PREVIOUS make_translated
 }
 
 # host_side WORKLOAD HOST: the name of the other end of its eth0.
