@@ -43,7 +43,7 @@ usage: setup.sh [--for GROUP]…
            Podman, Chromium, Node.js, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init and, if micromamba
            is on the path, actionlint
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
-  bench    for tests/bench.sh: iperf3, sockperf, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
+  bench    for tests/bench.sh: iperf3, sockperf, wrk, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
 USAGE
 }
 
@@ -56,7 +56,7 @@ readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpf
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation libfaketime prometheus wireguard-tools iptables
     python3-{configobj,jinja2,jsonpatch,jsonschema,netifaces,oauthlib,requests,serial,yaml})
-readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
+readonly -a BENCH=(wireguard-tools faketime iperf3 sockperf wrk ethtool bpftool dnsperf dnsmasq-base linux-perf kmod xz-utils
     libbpf1 libcap-ng0 libnuma1 libunbound8 libxdp1)
 readonly -a VM=(qemu-system-x86 busybox-static cpio)
 readonly -a BGP=(frr frr-pythontools bird2 python3)

@@ -10,7 +10,7 @@ source "$repo/deploy/lab/say.sh"
 source "$repo/deploy/lab/toolchain.sh"
 # shellcheck source=deploy/lab/vm.sh
 source "$repo/deploy/lab/vm.sh"
-for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation chains observe policy segment encryption fleet instructions openstack bgp kubernetes tenants; do
+for part in ways traffic clients offload kernel tools functions changes scale report overview datapath state goals workloads apply services translation busy chains observe policy segment encryption fleet instructions openstack bgp kubernetes tenants; do
     # shellcheck source=/dev/null
     source "$repo/tests/bench/$part.sh"
 done
@@ -25,11 +25,12 @@ usage: tests/bench.sh [--rounds 5] [--seconds 3] [--json FILE]
        tests/bench.sh state [OPTION…]        the same of replicated state and membership; see state --help
        tests/bench.sh workloads [OPTION…]    migration, failover, DHCP, DNS, CNI, large applies; see workloads --help
        tests/bench.sh services [OPTION…]     gateways, NAT and load balancers; see services --help
+       tests/bench.sh busy [OPTION…]         200,000 flows, 10,000 clients, and nginx under wrk; see busy --help
        tests/bench.sh functions [OPTION…]    functions and appliances in chains; see functions --help
        tests/bench.sh observe [OPTION…]      traces and the flow log; see observe --help
        tests/bench.sh policy [OPTION…]       50,000 rules in one domain; see policy --help
        tests/bench.sh segment [OPTION…]      the traffic history, proposals and rules by DNS name; see segment --help
-       tests/bench.sh encryption [OPTION…]   an encrypted domain against bare WireGuard; see encryption --help
+       tests/bench.sh encryption [OPTION…]   an encrypted domain against WireGuard, bare and with VXLAN; see encryption --help
        tests/bench.sh fleet [OPTION…]        many tenants, many hosts, and etcd as the store; see fleet --help
        tests/bench.sh openstack [OPTION…]    the Neutron driver with large projects; see openstack --help
        tests/bench.sh bgp [OPTION…]          BGP gateways and EVPN against FRR; see bgp --help
@@ -67,6 +68,7 @@ main() {
         state) shift && state "$@" ;;
         workloads) shift && workloads "$@" ;;
         services) shift && services "$@" ;;
+        busy) shift && busy_hosts "$@" ;;
         functions) shift && chains "$@" ;;
         observe) shift && observe "$@" ;;
         policy) shift && policy "$@" ;;
