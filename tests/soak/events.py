@@ -215,7 +215,8 @@ class Events:
 
     async def lose_quorum(self):
         """Powers off the only anchor, and recovers the cluster at once."""
-        for host in "fab2", "fab3":
+        anchors = json.loads(await aio.fabricctl(PREFERRED_NODE, "anchor list -o json"))["anchors"]
+        for host in sorted({anchor["name"] for anchor in anchors} - {PREFERRED_NODE}):
             await aio.fabricctl(PREFERRED_NODE, f"anchor remove {host}")
         await aio.concurrently([self.power_off(), self.recover()])
 
