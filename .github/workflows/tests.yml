@@ -48,7 +48,7 @@ jobs:
       matrix:
         only:
           [membership, overlay, datapath, fabric-node, kernels, ansible, scenarios, console, soak, openapi, libvirt,
-           runtimes, nics, guests, bgp, openstack, kubernetes, recovery, vlan, sites, incus]
+           runtimes, nics, guests, bgp, openstack, kubernetes, recovery, vlan, segment, fleet, sites, incus]
     steps:
       - run: apt-get update && apt-get install -y git ca-certificates bzip2 && git config --global safe.directory '*'
       - uses: actions/checkout@v4

@@ -16,7 +16,14 @@ readonly FLEET_GOALS=(
     'hosts_cpu - - 40 hosts: idle CPU per daemon afterwards, % of a core'
     'hosts_mb - - 40 hosts: resident memory per daemon afterwards, MB'
     'peers_start_s - - 200 peers: from a simultaneous start until all see all, s'
-    'peers_cpu - - 200 peers: idle CPU per peer, % of a core'
+    'peers_cpu_50 - - 50 peers: idle CPU per peer, % of a core'
+    'peers_cpu_100 - - 100 peers: the same'
+    'peers_cpu - - 200 peers: the same'
+    'peers_cpu_ratio <= 1.25 200 peers / 50 peers'
+    'peers_bytes_50 - - 50 peers: idle traffic per peer, bytes/s'
+    'peers_bytes_100 - - 100 peers: the same'
+    'peers_bytes - - 200 peers: the same'
+    'peers_bytes_ratio <= 1.25 200 peers / 50 peers'
     'peers_mb - - 200 peers: resident memory per peer, MB'
     'peers_spread_ms - - 200 peers: a write is visible on all, ms'
     'peers_dead_s - - 200 peers: a killed peer is dead on all, s'
@@ -33,7 +40,7 @@ Measures real daemons on this machine, and prints the median of the rounds besid
   tenants    1,000 and 10,000 tenants on 5 hosts
   admission  dry runs of many objects of every kind
   hosts      1,000 tenants on 40 hosts (one round; needs 12 GB of memory)
-  peers      200 members without a datapath, each a process (one round)
+  peers      50, 100 and 200 members without a datapath, each a process (one round)
   etcd       writes with etcd as the store
 The exit code is 0 even if a goal is missed. Environment: FABRIC_BIN=DIR uses built binaries.
 USAGE
@@ -171,9 +178,21 @@ fleet_hosts() {
 }
 
 fleet_peers() {
-    namespace "$id-peers"
-    # 200 idle peers need about 12 cores. On fewer, their clocks are slowed down until the machine counts as 20.
-    in_namespace "$id-peers" faketime -m -f "+0 x$(jq -n "[$(nproc) / 20, 1] | min")" "$(tool fabric-peers)" 200 >>"$samples" || die "the peers failed"
+    local count
+    local -a runs=()
+    # The three clusters run side by side. Their clocks are slowed down until the machine counts as 8 cores.
+    for count in 50 100 200; do
+        namespace "$id-peers$count"
+        (in_namespace "$id-peers$count" faketime -m -f "+0 x$(jq -n "[$(nproc) / 8, 1] | min")" "$(tool fabric-peers)" "$count" |
+            sed "s/ /_$count /; s/_200 / /" >>"$samples") &
+        runs+=("$!")
+    done
+    for count in "${runs[@]}"; do
+        wait "$count" || die "the peers failed"
+    done
+    for count in cpu bytes; do
+        state_sample "peers_${count}_ratio" "$(awk -v name="peers_$count" '{ last[$1] = $2 } END { print last[name] / last[name "_50"] }' "$samples")"
+    done
 }
 
 # write_times: the milliseconds of 1,000 writes in a row, spread over three hosts, as a sorted JSON list.

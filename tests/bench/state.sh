@@ -8,12 +8,9 @@ readonly STATE_AIMS=(
     'spread_ms 500 50 ms from a write on one peer until all others show it, p99, real peers (less)'
     'spread_800_ms 2000 1000 ms, the same with 800 simulated peers, p99 of the writes (less)'
     'copies_800 10 6 copies per write and peer, 800 simulated peers (less)'
-    'idle_100 100000 60000 bytes per second that an idle peer of 100 sends, simulated (less)'
-    'idle_200 300000 160000 bytes per second that an idle peer of 200 sends, simulated (less)'
-    'idle_800 300000 160000 bytes per second that an idle peer of 800 sends, simulated (less)'
+    'spread_2000_ms 2000 1000 ms, a write until all of 2,000 simulated peers show it, p99 (less)'
     'exchange_bytes 2000 500 bytes of a repair between equal peers (less)'
-    'dead_50_ms 5000 2000 ms until all of 50 see a dead peer, simulated (less)'
-    'dead_200_ms 5000 2500 ms until all of 200 see a dead peer at 10 % loss, simulated (less)'
+    'gossip_lost_ms 8000 5000 ms until gossip among 33 neighbours has lost a peer at 10 % loss, simulated (less)'
     'false_alarms 0 0 living peers taken for dead in 10,000 pair-hours at 10 % loss, simulated (less)'
     'heal_200_s 5 1 seconds until 200 peers are equal after a split of 60 s, simulated (less)'
     'full_s 30 5 seconds for a peer without anything to have 100,000 endpoints on its disk, simulated links (less)'
@@ -28,7 +25,7 @@ usage: tests/bench.sh state [--rounds 3] [--seconds 5] [--hosts 3] [--rows ROW,â
 Measures what replicated state and membership cost and prints it beside what is aimed at: medians of the rounds for what
 real peers do, one run of what is simulated.
 --rows     only these: spread and acknowledged (a lab of --hosts hosts, 3 to 10), full (100,000 endpoints pulled by a new
-           peer), cores (100, 200 and 800 simulated peers), gossip (50 to 800 simulated members; the longest, about 30 minutes)
+           peer), cores (200, 800 and 2,000 simulated peers), gossip (33 simulated neighbours; the longest, about 30 minutes)
 --json     all samples and verdicts; --markdown: the table
 Exit code 0 also where an aim is missed. Environment: FABRIC_BIN=DIR uses built binaries, and, unless DIR ends in release,
 an unoptimized build of what is simulated, whose times then mean nothing.
@@ -139,28 +136,19 @@ measure_full() {
 }
 
 measure_cores() {
-    say "simulating 100, 200 and 800 peers"
+    say "simulating 200, 800 and 2,000 peers"
     core_test sync::tests::bench::state >"$samples.cores"
     jq -r '(select(.peers == 800) | "spread_800_ms \(.write_to_all_p99_ms)", "copies_800 \(.copies_per_write_and_peer)"),
            (select(.peers == 200) | "heal_200_s \(.split_healed_s)", "exchange_bytes \(.idle_exchange_bytes)"),
-           "repair_\(.peers) \(.idle_repair_bytes_per_second_and_peer)"' "$samples.cores" >>"$samples"
+           (select(.peers == 2000) | "spread_2000_ms \(.write_to_all_p99_ms)")' "$samples.cores" >>"$samples"
 }
 
 measure_gossip() {
-    local peers
-    say "simulating gossip of 50 members"
-    FABRIC_PEERS=50 core_test liveness::gossip::tests::simulation::measured | jq -r '"dead_50_ms \(.death_seen_by_all_ms)"' >>"$samples"
-    say "simulating gossip of 200 members for 10,000 pair-hours at 10 % loss"
-    FABRIC_PEERS=200 FABRIC_LOSS=0.1 FABRIC_SECONDS=910 core_test liveness::gossip::tests::simulation::measured |
-        jq -r '"dead_200_ms \(.death_seen_by_all_ms)", "false_alarms \(.false_alarms)"' >>"$samples"
-    for peers in 100 200 800; do
-        say "simulating gossip of $peers members"
-        FABRIC_PEERS=$peers FABRIC_SECONDS=30 core_test liveness::gossip::tests::simulation::measured |
-            jq -r '"gossip_\(.peers) \(.bytes_per_second_and_peer)"' >>"$samples"
-    done
+    say "simulating gossip of 33 neighbours for 10,000 pair-hours at 10 % loss"
+    FABRIC_LOSS=0.1 FABRIC_SECONDS=34100 core_test liveness::gossip::tests::simulation::measured |
+        jq -r '"gossip_lost_ms \(.death_seen_by_all_ms)", "false_alarms \(.false_alarms)"' >>"$samples"
 }
 
-# What an idle peer sends is its gossip and its repairs: told if both were measured.
 state_report() {
     jq -Rn --argjson rounds "$rounds" --arg kernel "$(uname -r)" --arg aims "$(printf '%s\n' "${STATE_AIMS[@]}")" '
         def median: sort | if length % 2 == 1 then .[length / 2 | floor] else (.[length / 2 - 1] + .[length / 2]) / 2 end;
@@ -170,9 +158,6 @@ state_report() {
             else (if .measured >= .aim then "aim" elif .measured >= .at_least then "enough" else "missed" end) end;
         [inputs | split(" ") | {key: .[0], value: (.[1] | tonumber)}] | group_by(.key)
         | map({key: .[0].key, value: map(.value)}) | from_entries as $all
-        | reduce (100, 200, 800) as $n ($all; if .["repair_\($n)"] and .["gossip_\($n)"]
-            then .["idle_\($n)"] = [.["repair_\($n)"][0] + .["gossip_\($n)"][0]] else . end)
-        | . as $all
         | {kernel: $kernel, rounds: $rounds, samples: $all,
            aims: [$aims | split("\n")[] | split(" ") | . as $aim | $all[$aim[0]] // empty
               | {number: $aim[0], what: ($aim[3:] | join(" ")), at_least: ($aim[1] | tonumber), aim: ($aim[2] | tonumber),

@@ -8,7 +8,7 @@ readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansi
 readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
     kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo segment/{demo,soak}
-    sites incus fuzz)
+    fleet sites incus fuzz)
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -57,6 +57,7 @@ run_vlan_traffic() { tests/vlan/run.sh; }
 run_vlan_demo() { deploy/lab.sh --id "t$$-vlan" vlan; }
 run_segment_demo() { deploy/lab.sh --id "t$$-segment" segment; }
 run_segment_soak() { PYTHONPATH=tests python3 -B -m soak --learn --seconds 180; }
+run_fleet() { FABRIC_PEERS=2000 cargo test --workspace --locked --lib -- mesh::watchdog; }
 run_sites() { tests/sites/run.sh; }
 run_incus() { tests/incus/run.sh; }
 run_guide() { tests/guide.sh; }

@@ -8,8 +8,8 @@ use membership::id::NodeId;
 
 use super::entry::{self, KeyPrefix};
 
-/// Limit on stored entries. A cluster has at most 800 nodes.
-pub(super) const NODES_MAX: usize = 1_000;
+/// Limit on stored entries. A cluster has at most 2,000 nodes.
+pub(super) const NODES_MAX: usize = 2_500;
 /// Limits on the number of invalid entries that are reported, and on the bytes shown of each key.
 const INVALID_MAX: usize = 4;
 const NAME_MAX: usize = 40;

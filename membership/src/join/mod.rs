@@ -45,8 +45,8 @@ const VERSION: u16 = 1;
 const RENEWAL_VERSION: u16 = 2;
 /// Maximum request size, in bytes.
 const REQUEST_MAX: usize = 4 * 1024;
-/// Maximum response size, in bytes: enough for the bootstrap data of 800 nodes.
-const RESPONSE_MAX: usize = 2 * 1024 * 1024;
+/// Maximum response size, in bytes: enough for the bootstrap data of 2,000 nodes.
+const RESPONSE_MAX: usize = 5 * 1024 * 1024;
 
 /// RFC 5705 label of the keying material that the proof signs.
 const EXPORTER: &[u8] = b"EXPORTER-fabric-join";

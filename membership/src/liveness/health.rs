@@ -7,7 +7,7 @@
 //! | doubt begins | and ends |
 //! |---|---|
 //! | one of this node's own ticks was late | after 10 s of timely ticks |
-//! | within 10 s gossip lost at least three and more than 30 % of its peers, or all of two or more | the same |
+//! | within 10 s it lost at least three and more than 30 % of its peers, or all of two or more | the same |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -78,7 +78,7 @@ impl Health {
         late
     }
 
-    /// Updates the peers that gossip considers alive, excluding this node.
+    /// Updates the peers that are heard, excluding this node.
     pub(crate) fn set_live(&mut self, live: BTreeSet<NodeId>, members: impl Fn(NodeId) -> bool, now: Instant) {
         self.lost
             .retain(|id, at| now.saturating_duration_since(*at) < WINDOW && members(*id));

@@ -1,13 +1,12 @@
-//! Derives each member's liveness from two signals that fail in different ways: gossip, which also learns of a node
-//! through others, and the direct mesh connection. No I/O: the time is passed in.
+//! Derives each member's liveness from two signals that fail in different ways: the direct connection, and what other
+//! nodes hear. The latter comes from the mesh's watchdog, and for neighbours also from [`gossip`]. No I/O: the time is passed in.
 //!
-//! | gossip | mesh | |
+//! | connection | other nodes | |
 //! |---|---|---|
-//! | live | connected | live |
-//! | live | lost | suspect |
-//! | lost | connected | suspect |
-//! | lost for less than 5 s | lost | suspect |
-//! | lost for longer | lost | dead |
+//! | up | hear it | live |
+//! | up | do not | suspect |
+//! | down | have heard it within 8 s | suspect |
+//! | down | have not | dead |
 
 pub(crate) mod clock_skew;
 pub(crate) mod gossip;
@@ -17,89 +16,96 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
+use crate::mesh::watchdog::Silence;
 
-/// How long a disconnected node stays suspect after gossip loses it, before it is considered dead.
-const SUSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that gossip needs to see a neighbour that is new, or has just connected.
+const GOSSIP_GRACE: Duration = Duration::from_secs(8);
 
-#[derive(Debug, Clone, Copy)]
-struct Peer {
-    /// When gossip lost the node; `None` while gossip considers it alive.
-    lost: Option<Instant>,
-    connected: bool,
-}
-
-impl Peer {
-    fn liveness(self, now: Instant) -> Liveness {
-        match (self.lost, self.connected) {
-            (None, true) => Liveness::Live,
-            (None, false) | (Some(_), true) => Liveness::Suspect,
-            (Some(since), false) if now.duration_since(since) < SUSPECT_TIMEOUT => Liveness::Suspect,
-            (Some(_), false) => Liveness::Dead,
-        }
-    }
-}
+/// The time that a new connection must last before its peer is live. The two nodes exchange their records meanwhile.
+const SETTLE_TIME: Duration = Duration::from_millis(400);
 
 /// Tracks the liveness of all members.
 #[derive(Debug, Default)]
 pub(crate) struct LivenessTracker {
-    peers: BTreeMap<NodeId, Peer>,
-    live: BTreeSet<NodeId>,
+    members: BTreeSet<NodeId>,
+    /// The neighbours, each with the end of its grace period while that lasts.
+    neighbours: BTreeMap<NodeId, Option<Instant>>,
+    gossip_live: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
+    /// The new connections, with the end of their `SETTLE_TIME`.
+    settling: BTreeMap<NodeId, Instant>,
+    silences: BTreeMap<NodeId, Silence>,
 }
 
 impl LivenessTracker {
-    /// Sets the members, excluding this node. A new member that gossip has not seen counts as lost at `now`.
-    pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Instant) {
-        self.peers.retain(|id, _| members.contains(id));
-        for id in members {
-            let lost = (!self.live.contains(id)).then_some(now);
-            let connected = self.connected.contains(id);
-            self.peers.entry(*id).or_insert(Peer { lost, connected });
+    /// Sets the members, excluding this node, and those of them that it gossips with.
+    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>, neighbours: &BTreeSet<NodeId>, now: Instant) {
+        self.members = members;
+        self.neighbours.retain(|id, _| neighbours.contains(id));
+        for id in neighbours {
+            self.neighbours.entry(*id).or_insert(Some(now + GOSSIP_GRACE));
         }
     }
 
     /// Updates the nodes that gossip considers alive.
-    pub(crate) fn set_gossip_live(&mut self, live: BTreeSet<NodeId>, now: Instant) {
-        for (id, peer) in &mut self.peers {
-            peer.lost = match (live.contains(id), peer.lost) {
-                (true, _) => None,
-                (false, None) => Some(now),
-                (false, since) => since,
-            };
-        }
-        self.live = live;
+    pub(crate) fn set_gossip_live(&mut self, live: BTreeSet<NodeId>) {
+        self.gossip_live = live;
+    }
+
+    /// Takes the watchdog's findings, and ends grace periods. Returns whether anything changed.
+    pub(crate) fn update(&mut self, silences: BTreeMap<NodeId, Silence>, now: Instant) -> bool {
+        let ended = self
+            .neighbours
+            .values_mut()
+            .filter_map(|grace| grace.take_if(|end| *end <= now));
+        let settled = self.settling.extract_if(.., |_, end| *end <= now);
+        let has_changed = ended.count() + settled.count() > 0 || silences != self.silences;
+        self.silences = silences;
+        has_changed
     }
 
     /// Records that a connection came up.
-    pub(crate) fn connected(&mut self, id: NodeId) {
-        self.connected.insert(id);
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.connected = true;
+    pub(crate) fn connected(&mut self, id: NodeId, now: Instant) {
+        if self.connected.insert(id) {
+            self.settling.insert(id, now + SETTLE_TIME);
         }
+        self.neighbours
+            .entry(id)
+            .and_modify(|grace| *grace = Some(now + GOSSIP_GRACE));
     }
 
     /// Records that the connection was lost.
     pub(crate) fn disconnected(&mut self, id: NodeId) {
         self.connected.remove(&id);
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.connected = false;
-        }
     }
 
-    /// The members that gossip considers alive.
-    pub(crate) fn gossip_live(&self) -> BTreeSet<NodeId> {
-        let live = self.peers.iter().filter(|(_, peer)| peer.lost.is_none());
-        live.map(|(id, _)| *id).collect()
+    /// The members that this node or others hear.
+    pub(crate) fn heard(&self) -> BTreeSet<NodeId> {
+        self.members.iter().copied().filter(|id| self.is_heard(*id)).collect()
     }
 
     /// Whether a node is a member.
     pub(crate) fn is_member(&self, id: NodeId) -> bool {
-        self.peers.contains_key(&id)
+        self.members.contains(&id)
     }
 
     /// The liveness of every member.
-    pub(crate) fn all(&self, now: Instant) -> BTreeMap<NodeId, Liveness> {
-        self.peers.iter().map(|(id, peer)| (*id, peer.liveness(now))).collect()
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, Liveness> {
+        self.members.iter().map(|id| (*id, self.liveness(*id))).collect()
+    }
+
+    fn is_heard(&self, id: NodeId) -> bool {
+        !self.silences.contains_key(&id) && (self.neighbours.get(&id) != Some(&None) || self.gossip_live.contains(&id))
+    }
+
+    fn liveness(&self, id: NodeId) -> Liveness {
+        match self.connected.contains(&id) {
+            true if self.is_heard(id) && !self.settling.contains_key(&id) => Liveness::Live,
+            false if self.silences.get(&id) == Some(&Silence::Lost) && !self.gossip_live.contains(&id) => {
+                Liveness::Dead
+            }
+            _ => Liveness::Suspect,
+        }
     }
 }
 
@@ -107,11 +113,11 @@ impl LivenessTracker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Liveness {
-    /// It is connected, and gossip considers it alive.
+    /// It is connected and responsive.
     Live,
-    /// Only gossip or only the mesh connection has lost it, or gossip lost it less than 5 s ago.
+    /// Only this node or only the others have lost it, or it has been silent for less than 8 s.
     Suspect,
-    /// Both gossip and the mesh connection have lost it.
+    /// Both this node and the others have lost it.
     Dead,
 }
 
@@ -128,60 +134,49 @@ mod tests {
         Instant::now()
     }
 
-    /// A tracker with one live member.
-    fn live_peer(now: Instant) -> LivenessTracker {
-        let mut watch = LivenessTracker::default();
-        watch.set_members(&BTreeSet::from([node(1)]), now);
-        watch.set_gossip_live(BTreeSet::from([node(1)]), now);
-        watch.connected(node(1));
-        assert_eq!(watch.all(now)[&node(1)], Liveness::Live);
-        watch
+    #[test]
+    fn peer_is_dead_only_when_every_signal_has_lost_it() {
+        use Liveness::{Dead, Live, Suspect};
+        let (now, peers) = (start(), |is_in: bool| BTreeSet::from_iter(is_in.then(|| node(1))));
+        for (is_connected, gossip, silence, expected) in [
+            (true, Some(true), None, Live),
+            (true, None, None, Live),
+            (true, Some(false), None, Suspect),
+            (true, None, Some(Silence::Lost), Suspect),
+            (false, Some(true), Some(Silence::Lost), Suspect),
+            (false, Some(false), Some(Silence::Suspect), Suspect),
+            (false, None, None, Suspect),
+            (false, Some(false), Some(Silence::Lost), Dead),
+            (false, None, Some(Silence::Lost), Dead),
+        ] {
+            let mut tracker = LivenessTracker::default();
+            tracker.set_members(peers(true), &peers(gossip.is_some()), now);
+            tracker.set_gossip_live(peers(gossip == Some(true)));
+            tracker.connected(node(1), now);
+            if !is_connected {
+                tracker.disconnected(node(1));
+            }
+            tracker.update(
+                silence.map(|it| (node(1), it)).into_iter().collect(),
+                now + GOSSIP_GRACE,
+            );
+            assert_eq!(
+                tracker.all()[&node(1)],
+                expected,
+                "{is_connected} {gossip:?} {silence:?}"
+            );
+        }
     }
 
     #[test]
-    fn losing_one_signal_makes_peer_suspect() {
-        let now = start();
-        let mut watch = live_peer(now);
-        watch.disconnected(node(1));
-        assert_eq!(watch.all(now + 100 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Suspect);
-        let mut watch = live_peer(now);
-        watch.set_gossip_live(BTreeSet::new(), now);
-        assert_eq!(watch.all(now + 100 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Suspect);
-    }
-
-    #[test]
-    fn losing_both_signals_makes_peer_dead_until_they_return() {
-        let now = start();
-        let mut watch = live_peer(now);
-        let gossip_lost = now + Duration::from_secs(2);
-        watch.set_gossip_live(BTreeSet::new(), gossip_lost);
-        watch.disconnected(node(1));
-        assert_eq!(
-            watch.all(gossip_lost + SUSPECT_TIMEOUT / 2)[&node(1)],
-            Liveness::Suspect
-        );
-        watch.set_gossip_live(BTreeSet::new(), gossip_lost + SUSPECT_TIMEOUT / 2);
-        assert_eq!(watch.all(gossip_lost + SUSPECT_TIMEOUT)[&node(1)], Liveness::Dead);
-        watch.connected(node(1));
-        assert_eq!(
-            watch.all(gossip_lost + 2 * SUSPECT_TIMEOUT)[&node(1)],
-            Liveness::Suspect
-        );
-        watch.set_gossip_live(BTreeSet::from([node(1)]), gossip_lost + 2 * SUSPECT_TIMEOUT);
-        assert_eq!(watch.all(gossip_lost + 2 * SUSPECT_TIMEOUT)[&node(1)], Liveness::Live);
-    }
-
-    #[test]
-    fn new_member_inherits_earlier_signals_or_times_out() {
-        let now = start();
-        let mut watch = LivenessTracker::default();
-        watch.set_gossip_live(BTreeSet::from([node(2)]), now);
-        watch.connected(node(2));
-        watch.set_members(&BTreeSet::from([node(1), node(2)]), now);
-        assert_eq!(watch.all(now)[&node(1)], Liveness::Suspect);
-        assert_eq!(watch.all(now + SUSPECT_TIMEOUT)[&node(1)], Liveness::Dead);
-        assert_eq!(watch.all(now + SUSPECT_TIMEOUT)[&node(2)], Liveness::Live);
-        watch.set_members(&BTreeSet::from([node(2)]), now);
-        assert_eq!(watch.all(now).len(), 1);
+    fn new_neighbour_stays_live_while_gossip_finds_it() {
+        let (now, members) = (start(), BTreeSet::from([node(1)]));
+        let mut tracker = LivenessTracker::default();
+        tracker.connected(node(1), now);
+        tracker.set_members(members.clone(), &members, now + GOSSIP_GRACE);
+        tracker.update(BTreeMap::new(), now + GOSSIP_GRACE);
+        assert_eq!(tracker.heard(), members);
+        assert!(tracker.update(BTreeMap::new(), now + 2 * GOSSIP_GRACE));
+        assert_eq!(tracker.all()[&node(1)], Liveness::Suspect);
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::time::sleep;
 
-use super::Shared;
 use super::admission::Close;
 use super::tls::KEEP_ALIVE;
+use super::watchdog::Message;
+use super::{Shared, watch};
 use crate::counter::Counter;
 use crate::id::NodeId;
 
@@ -19,13 +20,20 @@ const REMEDY: &str = "on the copy, stop the daemon, run `fabric-node reset --yes
 /// Closes the connection and returns true if another process of this node, at another address, is connected and alive.
 pub(super) async fn refuse(shared: &Shared, peer: NodeId, instance: Option<u64>, connection: &Connection) -> bool {
     let address = connection.remote_address();
-    let other = shared.table().other_instance(peer, instance);
-    let Some(original) = other.filter(|other| other.remote_address().ip() != address.ip()) else {
+    let Some((original, its_instance)) = shared.table().other_instance(peer, instance) else {
         return false;
     };
+    // Releases that name no instance send keep-alives instead.
+    let ping = || its_instance.inspect(|_| watch::send(&original, &Message::Ping));
+    // A restarted peer answers with a stateless reset.
+    ping();
+    if original.remote_address().ip() == address.ip() {
+        return false;
+    }
     let is_alive = async {
         sleep(IN_FLIGHT).await;
         let before = original.stats().udp_rx.datagrams;
+        ping();
         sleep(KEEP_ALIVE + IN_FLIGHT).await;
         original.stats().udp_rx.datagrams > before
     };

@@ -154,12 +154,15 @@ impl Dialer {
             self.window = Some(now);
             self.dialled = 0;
         }
-        for (id, peer) in &mut self.peers {
+        let mut waiting = Vec::from_iter(self.peers.iter_mut().filter_map(|(id, peer)| match peer.state {
+            State::Waiting(at) if at <= now => Some((at, id, peer)),
+            _ => None,
+        }));
+        // Otherwise the retries of many unreachable peers would use up the rate.
+        waiting.sort_by_key(|(at, ..)| *at);
+        for (_, id, peer) in waiting {
             if self.dialled >= DIALS_PER_SECOND {
                 break;
-            }
-            if !matches!(peer.state, State::Waiting(at) if at <= now) {
-                continue;
             }
             let hints = [&self.seeds, &self.hints].map(|hints| hints.get(id).map_or(&[][..], Vec::as_slice));
             let Some(address) = peer.address(&hints.concat()).filter(|_| !self.suspended.contains(id)) else {
@@ -283,5 +286,20 @@ mod tests {
         let mut dialer = dialer_with_peers(0, &[1], now);
         dialer.set_members(BTreeMap::new(), now);
         assert_eq!(dialer.due(now), []);
+    }
+
+    #[test]
+    fn unreachable_peers_do_not_starve_the_others() {
+        let (mut dialer, began) = (Dialer::new(NodeId::of_key(&[0; 32])), crate::wallclock::monotonic());
+        let members = (1..=100).map(|n| (NodeId::of_key(&[n; 32]), vec![([127, 0, 0, n], 1).into()]));
+        dialer.set_members(members.collect(), began);
+        let mut dialled = BTreeSet::new();
+        for now in [1, 2].map(|second| began + Duration::from_secs(second)) {
+            for (peer, _) in dialer.due(now) {
+                dialer.failed(peer, now, &mut rand::rng());
+                dialled.insert(peer);
+            }
+        }
+        assert_eq!(dialled.len(), 100);
     }
 }

@@ -6,6 +6,7 @@
 //!  bidi stream class u8 | millis u32 | request     a call; millis is how long the caller waits
 //!         back status u8 | answer or reason
 //!  datagram    message                             gossip
+//!  datagram    0xfa 0xb1 | message                 the watchdog
 //! ```
 
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub(crate) const FRAME_DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const RECORDS: u8 = 0x01;
 /// First byte of a stream with one gossip message.
 pub(crate) const GOSSIP: u8 = 0x02;
+
+/// The first bytes of a datagram between watchdogs.
+pub(crate) const WATCHDOG: [u8; 2] = [0xfa, 0xb1];
 
 /// Why reading or writing a frame failed.
 #[derive(Debug, thiserror::Error)]

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::admission::{self, Close};
 use super::frame::{self, FrameError, Outgoing};
 use super::table::{ConnectionEntry, Dialled, Queues};
-use super::{Event, Shared, call, clones};
+use super::{Event, Shared, call, clones, watch};
 use crate::counter::Counter;
 use crate::id::NodeId;
 use crate::wire::versions::{Hello, NoCommonVersion, Versions};
@@ -263,7 +263,9 @@ async fn send_gossip_stream(connection: &Connection, message: Bytes) -> Result<(
 
 async fn receive_datagrams(shared: &Shared, peer: NodeId, connection: &Connection) {
     while let Ok(message) = connection.read_datagram().await {
-        shared.on_gossip(peer, connection, message);
+        if !watch::receive(shared, peer, &message) {
+            shared.on_gossip(peer, connection, message);
+        }
     }
 }
 

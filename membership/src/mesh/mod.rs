@@ -16,11 +16,14 @@ mod link;
 mod listen;
 pub(crate) mod queue;
 mod refusals;
+pub(crate) mod ring;
 mod socket;
 mod table;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
+mod watch;
+pub(crate) mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,6 +52,7 @@ use self::queue::{Bounds, Queue};
 use self::refusals::Refusals;
 use self::table::{ConnectionEntry, Dialled, Table};
 use self::tls::TlsError;
+use self::watchdog::{Silence, Watchdog};
 use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
 use crate::pki::identity::NodeKey;
@@ -168,6 +172,8 @@ struct Shared {
     counters: Arc<Counters>,
     refusals: Refusals,
     table: Mutex<Table>,
+    /// It is locked after `table`.
+    watchdog: Mutex<Watchdog>,
     /// Nodes that were removed from the cluster. They are refused even with a valid certificate.
     removed: Mutex<BTreeSet<NodeId>>,
     /// Peers that refused this node as removed, and have not connected since.
@@ -216,6 +222,7 @@ impl Mesh {
             refusals: Refusals::new(counters.clone()),
             counters,
             table: Mutex::new(Table::new(key.id())),
+            watchdog: Mutex::new(Watchdog::new(key.id())),
             removed: Mutex::default(),
             refused_by: Mutex::default(),
             instance: rand::random(),
@@ -237,6 +244,9 @@ impl Mesh {
         shared
             .tasks
             .spawn(cancel_on_failure(shared.failed.clone(), dial::run(shared.clone())));
+        shared
+            .tasks
+            .spawn(cancel_on_failure(shared.failed.clone(), watch::run(shared.clone())));
         Ok(Self(shared))
     }
 
@@ -288,6 +298,8 @@ impl Mesh {
 
     /// Sets the members and their addresses. This node itself may be included.
     pub(crate) fn set_members(&self, members: BTreeMap<NodeId, Vec<SocketAddr>>) {
+        let others = members.keys().copied().filter(|node| *node != self.0.own).collect();
+        self.0.watchdog().set_members(&others);
         self.0.dialer().set_members(members, wallclock::monotonic());
         self.0.dial_wanted.notify_one();
     }
@@ -332,6 +344,7 @@ impl Mesh {
     pub(crate) fn send(&self, to: NodeId, frame: Bytes) -> bool {
         let queue = self.0.table().queues(to).map(|queues| queues.records.clone());
         let Some(queue) = queue else { return false };
+        self.0.expect_answer(to);
         let queued = queue.offer(frame);
         if !queued {
             self.0.counters.add(Counter::FramesDropped);
@@ -363,7 +376,13 @@ impl Mesh {
         wait: Duration,
     ) -> Result<Bytes, CallError> {
         let connection = self.0.table().connection(to).ok_or(CallError::NotConnected(to))?;
+        self.0.expect_answer(to);
         call::invoke(&connection, to, class, request, wait).await
+    }
+
+    /// The peers that neither this node nor their neighbours have heard lately.
+    pub(crate) fn silences(&self) -> BTreeMap<NodeId, Silence> {
+        self.0.watchdog().silences()
     }
 
     /// Whether there is a connection to the peer.
@@ -404,7 +423,7 @@ impl Mesh {
             .close((Close::Shutdown as u32).into(), b"the node is shutting down");
     }
 
-    /// Is cancelled if the task that accepts or that dials connections has failed.
+    /// Is cancelled if a task that accepts, dials or watches connections has failed.
     pub(crate) fn failed(&self) -> CancellationToken {
         self.0.failed.clone()
     }
@@ -437,6 +456,15 @@ impl Shared {
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn watchdog(&self) -> MutexGuard<'_, Watchdog> {
+        self.watchdog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn expect_answer(&self, peer: NodeId) {
+        let table = self.table();
+        self.watchdog().expect_answer(peer, |peer| table.received(peer));
     }
 
     fn refused_by(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
@@ -483,6 +511,7 @@ impl Shared {
                 .insert(peer, dialled, connection, wire, instance)
                 .ok_or(Close::Duplicate)?;
             self.dialer().connected(peer);
+            self.watchdog().connected(peer, instance.is_some());
             self.refused_by().remove(&peer);
             entry
         };
@@ -498,6 +527,7 @@ impl Shared {
             if !table.remove(peer, serial) {
                 return;
             }
+            self.watchdog().disconnected(peer);
             self.dialer()
                 .disconnected(peer, wallclock::monotonic(), &mut rand::rng());
         }

@@ -129,10 +129,17 @@ impl Table {
         self.entries.get(&peer).map(|entry| entry.connection.clone())
     }
 
-    /// The connection to a peer, if it leads to another process than `instance`.
-    pub(crate) fn other_instance(&self, peer: NodeId, instance: Option<u64>) -> Option<Connection> {
+    /// The connection to a peer and its process, if that is not `instance`.
+    pub(crate) fn other_instance(&self, peer: NodeId, instance: Option<u64>) -> Option<(Connection, Option<u64>)> {
         let entry = self.entries.get(&peer).filter(|entry| entry.instance != instance)?;
-        Some(entry.connection.clone())
+        Some((entry.connection.clone(), entry.instance))
+    }
+
+    /// The datagrams that the connection to a peer has received.
+    pub(crate) fn received(&self, peer: NodeId) -> u64 {
+        self.entries
+            .get(&peer)
+            .map_or(0, |entry| entry.connection.stats().udp_rx.datagrams)
     }
 
     /// All connections.

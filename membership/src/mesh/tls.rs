@@ -25,8 +25,12 @@ pub(crate) const MESH_ALPN: &[u8] = b"fabric/1";
 /// The ALPN protocol for joins and renewals.
 pub(crate) const JOIN_ALPN: &[u8] = b"fabric-join/1";
 
+/// For joins, and for all connections of releases up to 0.3. QUIC uses the lower of the two ends' timeouts.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const IDLE_MILLIS: u32 = 8_000;
+/// Between members the watchdog finds failures. These keep-alives only refresh stateful firewalls.
+const MEMBER_KEEP_ALIVE: Duration = Duration::from_secs(60);
+const MEMBER_IDLE_MILLIS: u32 = 150_000;
 /// Maximum streams that a peer may open. Each can make this node buffer one frame.
 const STREAMS: u32 = 16;
 const STREAM_WINDOW: u32 = 256 * 1024;
@@ -60,7 +64,7 @@ pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Resul
     tls.alpn_protocols = vec![MESH_ALPN.to_vec(), JOIN_ALPN.to_vec()];
     tls.send_tls13_tickets = 0;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(config_error)?));
-    server.transport_config(Arc::new(transport()));
+    server.transport_config(Arc::new(transport(MESH_ALPN)));
     server.max_incoming(INCOMING);
     Ok(server)
 }
@@ -105,7 +109,7 @@ fn quic_client_config(mut tls: ClientConfig, protocol: &[u8]) -> Result<quinn::C
     tls.alpn_protocols = vec![protocol.to_vec()];
     tls.resumption = rustls::client::Resumption::disabled();
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(config_error)?));
-    client.transport_config(Arc::new(transport()));
+    client.transport_config(Arc::new(transport(protocol)));
     Ok(client)
 }
 
@@ -118,11 +122,15 @@ fn private_key_der(key: &NodeKey) -> Result<PrivateKeyDer<'static>, TlsError> {
     Ok(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der.to_vec())))
 }
 
-fn transport() -> TransportConfig {
+fn transport(protocol: &[u8]) -> TransportConfig {
+    let (keep_alive, idle_millis) = match protocol {
+        MESH_ALPN => (MEMBER_KEEP_ALIVE, MEMBER_IDLE_MILLIS),
+        _ => (KEEP_ALIVE, IDLE_MILLIS),
+    };
     let mut transport = TransportConfig::default();
     transport
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MILLIS))))
+        .keep_alive_interval(Some(keep_alive))
+        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle_millis))))
         .max_concurrent_uni_streams(VarInt::from_u32(STREAMS))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))

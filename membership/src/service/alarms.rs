@@ -207,7 +207,9 @@ fn wire(state: &State) -> Option<Alarm> {
 }
 
 fn nearly_full(state: &State) -> Option<Alarm> {
-    capacity::alarm_message(state.roster().len()).map(|words| alarm("cell-filling", words))
+    let roster = state.roster();
+    capacity::alarm_message(roster.len(), capacity::limit(roster.config().wire()))
+        .map(|words| alarm("cell-filling", words))
 }
 
 fn tombstones(state: &State) -> Option<Alarm> {

@@ -17,7 +17,7 @@ use super::shared::state::{Command, State};
 use crate::id::Scope;
 use crate::liveness::LivenessTracker;
 use crate::liveness::gossip::Gossip;
-use crate::mesh::{self, Mesh};
+use crate::mesh::{self, Mesh, ring};
 use crate::record::batch::Batch;
 use crate::sync::{Effect, Event, TICK};
 use crate::wallclock;
@@ -32,6 +32,9 @@ pub(super) struct Engine {
     mesh: Mesh,
     gossip: Gossip,
     watch: LivenessTracker,
+    /// Whether `watch` has changed since it was published.
+    is_liveness_stale: bool,
+    was_certain: bool,
     inbox: Inbox,
     started: Instant,
     /// Tasks that republish this node's own facts after peers returned them.
@@ -52,6 +55,8 @@ impl Engine {
             mesh,
             gossip,
             watch: LivenessTracker::default(),
+            is_liveness_stale: true,
+            was_certain: true,
             inbox: Inbox::default(),
             started,
             reclaims: TaskTracker::new(),
@@ -79,9 +84,8 @@ impl Engine {
                 _ = ticks.tick() => self.tick().await,
                 Ok(()) = live.changed() => {
                     let live = live.borrow_and_update().clone();
-                    self.watch.set_gossip_live(live, wallclock::monotonic());
-                    self.check_isolation();
-                    self.update_liveness();
+                    self.watch.set_gossip_live(live);
+                    self.is_liveness_stale = true;
                 }
                 Some(command) = commands.recv() => self.command(command).await,
                 Some(event) = events.recv(), if has_room => self.mesh_event(event).await,
@@ -138,15 +142,16 @@ impl Engine {
             mesh::Event::Down(peer) if self.mesh.is_connected(peer) => {}
             mesh::Event::Up(peer, wire) => {
                 self.state.core().set_peer_version(peer, wire);
-                self.watch.connected(peer);
+                self.watch.connected(peer, wallclock::monotonic());
                 self.gossip.connected(peer);
                 self.handle(Event::PeerUp(peer)).await;
-                self.update_liveness();
+                self.is_liveness_stale = true;
             }
             mesh::Event::Down(peer) => {
                 self.watch.disconnected(peer);
                 self.gossip.disconnected(peer);
                 self.handle(Event::PeerDown(peer)).await;
+                self.is_liveness_stale = true;
                 self.update_liveness();
             }
             mesh::Event::Frame(peer, frame) => {
@@ -240,9 +245,14 @@ impl Engine {
             let roster = self.state.roster();
             (roster.others(), roster.addresses())
         };
-        self.watch.set_members(&others, wallclock::monotonic());
-        self.check_isolation();
-        self.gossip.set_members(others);
+        let neighbours = match agreed {
+            ring::SINCE.. => ring::neighbours(&others, self.state.id()),
+            _ => others.clone(),
+        };
+        self.watch
+            .set_members(others.clone(), &neighbours, wallclock::monotonic());
+        self.is_liveness_stale = true;
+        self.gossip.set_members(others, neighbours);
         self.mesh.set_members(addresses);
         if refreshed.members || refreshed.config.changed {
             self.state.members_changed();
@@ -250,19 +260,19 @@ impl Engine {
         self.update_liveness();
     }
 
-    /// Updates the health check that distinguishes failed peers from this node being partitioned.
-    fn check_isolation(&self) {
-        let live = self.watch.gossip_live();
-        self.state
-            .health()
-            .set_live(live, |id| self.watch.is_member(id), wallclock::monotonic());
-    }
-
     /// Publishes the members' liveness and whether it is reliable, if either changed.
-    fn update_liveness(&self) {
+    fn update_liveness(&mut self) {
         let now = wallclock::monotonic();
-        let (liveness, certain) = (self.watch.all(now), self.state.may_act_on_liveness());
-        if self.state.roster().set_liveness(liveness, certain, now) {
+        let has_changed = self.watch.update(self.mesh.silences(), now) | std::mem::take(&mut self.is_liveness_stale);
+        if has_changed {
+            self.state
+                .health()
+                .set_live(self.watch.heard(), |id| self.watch.is_member(id), now);
+        }
+        let certain = self.state.may_act_on_liveness();
+        if (std::mem::replace(&mut self.was_certain, certain) != certain || has_changed)
+            && self.state.roster().set_liveness(self.watch.all(), certain, now)
+        {
             self.state.members_changed();
         }
     }

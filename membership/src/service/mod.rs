@@ -245,8 +245,12 @@ impl Membership {
     /// How long ago a peer was last live. `None` if it has not been since this node started.
     #[must_use]
     pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
-        let last = *self.0.state.roster().last_live.get(&node)?;
-        Some(crate::wallclock::monotonic().duration_since(last))
+        let roster = self.0.state.roster();
+        let last = *roster.last_live.get(&node)?;
+        Some(match roster.liveness(node) {
+            Liveness::Live => Duration::ZERO,
+            _ => crate::wallclock::monotonic().duration_since(last),
+        })
     }
 
     /// Replaces the address hints. Up to four hints per member are tried when it does not answer at its published

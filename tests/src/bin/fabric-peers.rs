@@ -22,7 +22,10 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-const IDLE_PERIOD: Duration = Duration::from_secs(5);
+/// It includes one keep-alive of each connection.
+const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// Gossip mentions former neighbours for over a minute, and they change while the cluster forms.
+const SETTLE_PERIOD: Duration = Duration::from_secs(80);
 const WRITES: usize = 21;
 
 #[tokio::main(worker_threads = 1)]
@@ -111,6 +114,13 @@ impl Peer {
     }
 }
 
+/// The bytes that all peers have sent. They include those that gossip's codec sends to itself, which never leave a real host.
+fn loopback_bytes() -> Result<f64> {
+    let devices = std::fs::read_to_string("/proc/net/dev")?;
+    let counters = devices.split_once("lo:").context("no loopback interface")?.1;
+    Ok(counters.split_whitespace().next().context("no counter")?.parse()?)
+}
+
 /// Returns the seconds until all peers have printed a line.
 async fn wait_for_all(peers: &mut [Peer], prefix: &str, since: Instant) -> Result<f64> {
     try_join_all(peers.iter_mut().map(|it| it.wait_for(prefix))).await?;
@@ -145,10 +155,12 @@ async fn measure(count: u16) -> Result<()> {
     let seconds = wait_for_all(&mut peers, &format!("live {count}\n"), began).await?;
     writeln!(out, "peers_start_s {seconds}")?;
 
-    sleep(IDLE_PERIOD).await;
+    sleep(SETTLE_PERIOD).await;
     let cpu_time = |peers: &[Peer]| peers.iter().map(Peer::cpu_time).sum::<Result<f64>>();
-    let before = cpu_time(&peers)?;
+    let (before, bytes_before) = (cpu_time(&peers)?, loopback_bytes()?);
     sleep(IDLE_PERIOD).await;
+    let bytes = (loopback_bytes()? - bytes_before) / IDLE_PERIOD.as_secs_f64() / f64::from(count);
+    writeln!(out, "peers_bytes {bytes}")?;
     let share = (cpu_time(&peers)? - before) / IDLE_PERIOD.as_secs_f64() / f64::from(count - 1);
     writeln!(
         out,

@@ -8,8 +8,8 @@ use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersio
 use super::address;
 use crate::id::{ClusterId, NodeId};
 
-/// The time between gossip rounds. Clusters above [`super::pace::UNPACED_MEMBERS_MAX`] members skip some exchanges.
-pub(crate) const INTERVAL: Duration = Duration::from_millis(250);
+/// The time between gossip rounds.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// How long chitchat keeps a dead node's state.
 const DEAD_GRACE: Duration = Duration::from_secs(120);
 

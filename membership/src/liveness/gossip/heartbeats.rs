@@ -1,14 +1,15 @@
 //! Validates heartbeats.
 //!
-//! Only heartbeats from and about members are accepted. While a node is connected, only that node can announce a new
+//! Only heartbeats from members and about neighbours are accepted. While a node is connected, only that node can announce a new
 //! generation, and relayed heartbeats cannot run far ahead of its own. A lying member can therefore at most mislead
 //! gossip about which nodes are alive, and gossip alone decides nothing. No I/O: the time is passed in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use rand::seq::IteratorRandom as _;
+
 use super::filter::{Heartbeat, InvalidGossip};
-use super::pace::Pace;
 use crate::id::NodeId;
 
 /// How far a relayed heartbeat may exceed the node's own last one, plus `HEARTBEAT_LEAD_PER_SECOND` for each second
@@ -44,6 +45,7 @@ struct DirectHeartbeat {
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatValidator {
     members: BTreeSet<NodeId>,
+    neighbours: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
     muted: BTreeMap<NodeId, Instant>,
     direct: BTreeMap<NodeId, DirectHeartbeat>,
@@ -52,22 +54,21 @@ pub(crate) struct HeartbeatValidator {
     offences: BTreeMap<(NodeId, Offence), Instant>,
     /// The sender of the last message passed to chitchat.
     last_sender: Option<NodeId>,
-    pace: Pace,
-    poked: BTreeSet<NodeId>,
 }
 
 impl HeartbeatValidator {
-    /// Sets the members, excluding this node.
-    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) {
-        self.direct.retain(|node, _| members.contains(node));
-        self.suspicious.retain(|node, _| members.contains(node));
-        self.poked.retain(|node| members.contains(node));
-        self.members = members;
+    /// Sets the members, excluding this node, and the neighbours among them. Returns the new neighbours.
+    pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>, neighbours: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        self.direct.retain(|node, _| neighbours.contains(node));
+        self.suspicious.retain(|node, _| neighbours.contains(node));
+        let added = &neighbours - &self.neighbours;
+        (self.members, self.neighbours) = (members, neighbours);
+        added
     }
 
-    /// The members that are not in `live`.
+    /// The neighbours that are not in `live`.
     pub(crate) fn missing(&self, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        self.members.difference(live).copied().collect()
+        self.neighbours.difference(live).copied().collect()
     }
 
     /// Records that a connection to a node came up or was lost. Its earlier heartbeats may predate a restart.
@@ -108,21 +109,26 @@ impl HeartbeatValidator {
         self.members.contains(&node) && !self.muted(now).contains(&node)
     }
 
-    /// Exempts the next exchange with a node from pacing.
-    pub(crate) fn poke(&mut self, node: NodeId) {
-        if self.members.contains(&node) {
-            self.poked.insert(node);
-        }
+    pub(crate) fn is_neighbour(&self, node: NodeId) -> bool {
+        self.neighbours.contains(&node)
     }
 
-    /// The number of other members.
+    /// Whether a node is a member, but no neighbour.
+    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
+        !self.is_neighbour(node) && self.members.contains(&node)
+    }
+
+    /// The number of neighbours.
     pub(crate) fn peers(&self) -> usize {
-        self.members.len()
+        self.neighbours.len()
     }
 
-    /// Whether pacing allows starting an exchange with a node.
-    pub(crate) fn should_initiate(&mut self, node: NodeId) -> bool {
-        self.poked.remove(&node) || self.pace.should_initiate(self.members.len() + 1)
+    /// The node to start an exchange with. chitchat goes on choosing former neighbours for a while.
+    pub(crate) fn partner(&self, chosen: NodeId) -> Option<NodeId> {
+        match self.is_distant(chosen) {
+            true => self.neighbours.iter().copied().choose(&mut rand::rng()),
+            false => Some(chosen),
+        }
     }
 
     /// Validates a heartbeat that `from` reports for `node`. Returns the value to accept, possibly capped.
@@ -133,7 +139,7 @@ impl HeartbeatValidator {
         heartbeat: Heartbeat,
         now: Instant,
     ) -> Option<Heartbeat> {
-        if !self.members.contains(&node) {
+        if !self.is_neighbour(node) {
             return None;
         }
         if from == node {
@@ -246,7 +252,7 @@ mod tests {
     /// Node 0's validator, with members 1 to 3. Member 1 is connected and has sent its own heartbeat `heartbeat`.
     fn validator(heartbeat: Heartbeat, now: Instant) -> HeartbeatValidator {
         let mut heartbeat_validator = HeartbeatValidator::default();
-        heartbeat_validator.set_members((1..=3).map(node).collect());
+        heartbeat_validator.set_members((1..=3).map(node).collect(), (1..=3).map(node).collect());
         heartbeat_validator.set_connected(node(1), true);
         assert_eq!(
             heartbeat_validator.validate(node(1), node(1), heartbeat, now),
@@ -386,16 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn requested_exchange_bypasses_pacing() {
-        let mut heartbeat_validator = HeartbeatValidator::default();
-        let many: BTreeSet<_> = (0..=255).map(node).collect();
-        heartbeat_validator.set_members(many);
-        assert!((0..100).all(|_| heartbeat_validator.should_initiate(node(1))));
-        heartbeat_validator.poke(node(2));
-        assert_eq!(heartbeat_validator.poked.len(), 1);
-        assert!(heartbeat_validator.should_initiate(node(2)) && heartbeat_validator.poked.is_empty());
-        heartbeat_validator.poke(NodeId::of_key(&[1u8, 2].repeat(16).try_into().unwrap()));
-        assert!(heartbeat_validator.poked.is_empty(), "a non-member cannot be poked");
+    fn exchanges_start_only_with_neighbours() {
+        let mut validator = HeartbeatValidator::default();
+        validator.set_members((1..=3).map(node).collect(), [node(1)].into());
+        assert_eq!([1, 2].map(|n| validator.partner(node(n))), [Some(node(1)); 2]);
     }
 
     #[test]

@@ -12,7 +12,6 @@ mod codec;
 mod config;
 mod filter;
 mod heartbeats;
-mod pace;
 mod socket;
 mod view;
 
@@ -113,15 +112,23 @@ impl Gossip {
         gossip
     }
 
-    /// Sets the members. Gossip from other nodes is ignored.
-    pub(crate) fn set_members(&self, mut members: BTreeSet<NodeId>) {
+    /// Sets the members, whose messages are accepted, and the neighbours, whose heartbeats are tracked.
+    pub(crate) fn set_members(&self, mut members: BTreeSet<NodeId>, neighbours: BTreeSet<NodeId>) {
         members.remove(&self.transport.own);
-        self.transport.validator().set_members(members);
+        let neighbours = &neighbours & &members;
+        let added = self.transport.validator().set_members(members, neighbours);
+        added.into_iter().for_each(|node| self.poke(node));
     }
 
     /// Records a new connection to a node, and schedules an exchange with it.
     pub(crate) fn connected(&self, node: NodeId) {
         self.transport.validator().set_connected(node, true);
+        if self.transport.validator().is_neighbour(node) {
+            self.poke(node);
+        }
+    }
+
+    fn poke(&self, node: NodeId) {
         // If the queue is full, the periodic retry reaches the node soon enough.
         let _full = self.pokes.try_send(node);
     }
@@ -260,7 +267,6 @@ impl Task {
     }
 
     fn poke(&self, handle: &ChitchatHandle, node: NodeId) {
-        self.transport.validator().poke(node);
         // This fails only if the task has ended, which `watch` detects.
         let _ended = handle.gossip(address::of(node));
     }

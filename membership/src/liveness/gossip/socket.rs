@@ -92,15 +92,15 @@ impl MeshSocket {
             return None;
         }
         let cluster = self.transport.cluster.to_string();
-        // Every digest has an entry for this node. It is always dropped, so do not count it.
-        let mut of_itself = 0;
+        // Entries for this node and for distant members are always dropped, so do not count them.
+        let mut expected = 0;
         let believes = |node, heartbeat| {
-            of_itself += u64::from(node == self.transport.own);
+            expected += u64::from(node == self.transport.own || heartbeat_validator.is_distant(node));
             heartbeat_validator.validate(from, node, heartbeat, now)
         };
         match filter::filter_message(message, &cluster, believes) {
             Ok(Filtered { message, dropped }) => {
-                let dropped = dropped.saturating_sub(of_itself);
+                let dropped = dropped.saturating_sub(expected);
                 self.transport.counters.add_many(Counter::GossipEntriesDropped, dropped);
                 Some(message)
             }
@@ -141,15 +141,15 @@ impl Socket for MeshSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        let Some(node) = address::node(to) else {
+        let node = address::node(to).and_then(|node| match envelope.message {
+            ChitchatMessage::Syn { .. } => self.transport.validator().partner(node),
+            // An ack carries only keys, which Fabric does not gossip.
+            ChitchatMessage::Ack { .. } => None,
+            _ => Some(node),
+        });
+        let Some(node) = node else {
             return Ok(SendOutcome { num_bytes_sent: 0 });
         };
-        let opening = matches!(envelope.message, ChitchatMessage::Syn { .. });
-        // An ack carries only keys, which Fabric does not gossip.
-        let is_empty = matches!(envelope.message, ChitchatMessage::Ack { .. });
-        if is_empty || opening && !self.transport.validator().should_initiate(node) {
-            return Ok(SendOutcome { num_bytes_sent: 0 });
-        }
         let envelope = self.with_cheapest_version(envelope);
         let Some(bytes) = self.codec.encode(envelope).await?.and_then(filter::to_version_1) else {
             return Ok(SendOutcome { num_bytes_sent: 0 });

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// The burst, in messages, covers the backlog of a ten-second stall. The rate is five times that of a two-node cluster.
+/// The burst, in messages, covers the backlog of a ten-second stall. The rate is five times that of a two-node cluster
+/// of release 0.3.
 const BURST: u32 = 256;
 const PER_SECOND: u32 = 64;
 /// The number of buckets at which full ones are pruned. A cluster has fewer peers.
-const PEERS_MAX: usize = 2_000;
+const PEERS_MAX: usize = 4_000;
 
 /// One peer's token bucket.
 #[derive(Debug, Clone, Copy)]

@@ -409,7 +409,7 @@ fn check_name_and_capacity(
         return Err(Denied::NameTaken(name.clone(), other));
     }
     let nodes = roster.len() + promised.len();
-    if !capacity::has_room(nodes) && !roster.has(node) {
+    if nodes >= capacity::limit(roster.config().wire()) && !roster.has(node) {
         return Err(Denied::CellFull(nodes));
     }
     Ok(())

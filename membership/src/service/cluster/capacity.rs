@@ -1,26 +1,27 @@
 //! The limit on the number of nodes in a cluster.
-//!
-//! The list of all nodes must fit in one gossip message, with recently restarted nodes counted twice. Otherwise gossip
-//! stops on all nodes at once.
 
-/// Maximum number of nodes in a cluster.
-pub(crate) const MAX: usize = 800;
+use crate::mesh::ring;
+
+/// Every node keeps a connection to every other, and stores their records.
+const MAX: usize = 2000;
+/// While nodes gossip with all others, their list must fit in one message, with restarted nodes counted twice.
+const FULL_GOSSIP_MAX: usize = 800;
 /// Fill level, in tenths, at which the capacity alarm is raised.
 const ALARM_TENTHS: usize = 6;
 
-/// Whether a cluster of this size can admit another node.
-pub(crate) fn has_room(nodes: usize) -> bool {
-    nodes < MAX
+/// The most nodes at a cluster version.
+pub(crate) fn limit(version: u16) -> usize {
+    if version >= ring::SINCE { MAX } else { FULL_GOSSIP_MAX }
 }
 
 /// The alarm text, if the cluster is close to its limit.
-pub(crate) fn alarm_message(nodes: usize) -> Option<String> {
-    let what = if has_room(nodes) {
+pub(crate) fn alarm_message(nodes: usize, limit: usize) -> Option<String> {
+    let what = if nodes < limit {
         "create another cluster in time for additional hosts"
     } else {
         "no node can join"
     };
-    (nodes * 10 >= MAX * ALARM_TENTHS).then(|| format!("the cluster has {nodes} of at most {MAX} nodes: {what}"))
+    (nodes * 10 >= limit * ALARM_TENTHS).then(|| format!("the cluster has {nodes} of at most {limit} nodes: {what}"))
 }
 
 #[cfg(test)]
@@ -38,13 +39,13 @@ mod tests {
     use crate::store::data_dir::DataDir;
 
     #[test]
-    fn has_room_only_below_the_limit() {
-        assert!(has_room(0) && has_room(MAX - 1));
-        assert!(!has_room(MAX) && !has_room(MAX + 1));
+    fn limit_rises_with_bounded_gossip() {
+        assert_eq!([7, 8].map(limit), [800, 2000]);
     }
 
     #[test]
     fn alarm_starts_at_sixty_percent() {
+        let alarm_message = |nodes| alarm_message(nodes, 800);
         assert_eq!((alarm_message(0), alarm_message(479)), (None, None));
         assert!(alarm_message(480).is_some_and(|words| words.contains("480 of at most 800")));
         assert!(alarm_message(799).is_some_and(|words| words.contains("in time")));
@@ -98,7 +99,7 @@ mod tests {
         let token = full.create_token(1, Duration::from_secs(60)).await.unwrap();
         let refused = join(&config(&other), "late".parse().unwrap(), &token).await;
         assert!(
-            matches!(&refused, Err(SetupError::NotLetIn(why)) if why.contains("800 nodes")),
+            matches!(&refused, Err(SetupError::NotLetIn(why)) if why.contains("2000 nodes")),
             "{refused:?}"
         );
     }

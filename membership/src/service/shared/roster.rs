@@ -120,7 +120,10 @@ impl Roster {
 
     /// Updates the peers' liveness and its reliability. Returns whether either changed.
     pub(crate) fn set_liveness(&mut self, liveness: BTreeMap<NodeId, Liveness>, certain: bool, now: Instant) -> bool {
-        let live = liveness.iter().filter(|(_, state)| **state == Liveness::Live);
+        let live = liveness
+            .iter()
+            .chain(&self.liveness)
+            .filter(|(_, state)| **state == Liveness::Live);
         self.last_live.extend(live.map(|(node, _)| (*node, now)));
         let dead = liveness.iter().filter(|(_, it)| **it == Liveness::Dead);
         let since = |node: &NodeId| self.dead_since.get(node).copied().unwrap_or(now);

@@ -64,7 +64,8 @@ impl Lab {
             counters: Arc::default(),
         };
         let gossip = Gossip::start(settings, stop.clone());
-        gossip.set_members(self.inboxes.keys().copied().collect());
+        let members = BTreeSet::from_iter(self.inboxes.keys().copied());
+        gossip.set_members(members.clone(), members);
         self.nodes.insert(own, (gossip, stop, dir));
     }
 
@@ -232,7 +233,7 @@ async fn absent_member_is_retried_periodically() {
         assert_eq!(to, absent);
         count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     });
-    lab.nodes[&own].0.set_members(BTreeSet::from([absent]));
+    lab.nodes[&own].0.set_members([absent].into(), [absent].into());
     // chitchat contacts a node that it does not know only when explicitly asked to.
     until("the member was tried three times", || {
         tried.load(std::sync::atomic::Ordering::Relaxed) >= 3

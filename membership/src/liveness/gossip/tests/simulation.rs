@@ -8,60 +8,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
-use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, Transport, TransportExt as _};
-use chitchat::{ChitchatEnvelope, ChitchatMessage};
+use chitchat::transport::{ChannelTransport, TransportExt as _};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
-use crate::liveness::gossip::pace::Pace;
 use crate::liveness::gossip::*;
 use crate::liveness::gossip::{address, config, view};
 
 /// Timeout for detecting a dead node, and for discovering all nodes at startup.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Gossip must lose a node by the time at which the watchdog does, or it would delay `dead`.
+const DETECTION_MAX: Duration = Duration::from_secs(8);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A lossy transport that paces exchanges for a cluster of `members` nodes.
-struct Paced {
-    wire: Box<dyn Transport>,
-    members: usize,
-}
-
-#[async_trait]
-impl Transport for Paced {
-    async fn open(&self, listen: std::net::SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(PacedSocket {
-            socket: self.wire.open(listen).await?,
-            pace: Pace::default(),
-            members: self.members,
-        }))
-    }
-}
-
-struct PacedSocket {
-    socket: Box<dyn Socket>,
-    pace: Pace,
-    members: usize,
-}
-
-#[async_trait]
-impl Socket for PacedSocket {
-    fn local_addr(&self) -> anyhow::Result<std::net::SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    async fn send(&mut self, to: std::net::SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        if matches!(envelope.message, ChitchatMessage::Syn { .. }) && !self.pace.should_initiate(self.members) {
-            return Ok(SendOutcome { num_bytes_sent: 0 });
-        }
-        self.socket.send(to, envelope).await
-    }
-
-    async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
-        self.socket.recv().await
-    }
-}
 
 struct Fleet {
     ids: Vec<NodeId>,
@@ -78,22 +36,13 @@ fn id(n: usize) -> NodeId {
     NodeId::of_key(&key)
 }
 
-async fn spawn_node(
-    own: NodeId,
-    generation: u64,
-    wire: &ChannelTransport,
-    loss: f64,
-    members: usize,
-) -> ChitchatHandle {
-    let paced = Paced {
-        wire: wire.clone().drop_message(loss),
-        members,
-    };
+async fn spawn_node(own: NodeId, generation: u64, wire: &ChannelTransport, loss: f64) -> ChitchatHandle {
+    let lossy = wire.clone().drop_message(loss);
     let config = || config::of(own, ClusterId::from_random([1; 16]), generation);
     // The node's previous instance may still hold the address briefly.
     let begun = async {
         loop {
-            match spawn_chitchat(config(), Vec::new(), &paced).await {
+            match spawn_chitchat(config(), Vec::new(), &*lossy).await {
                 Ok(handle) => return handle,
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
@@ -108,7 +57,7 @@ impl Fleet {
         let (wire, ids): (_, Vec<_>) = (ChannelTransport::default(), (0..peers).map(id).collect());
         let mut handles = Vec::new();
         for own in &ids {
-            handles.push(spawn_node(*own, 1, &wire, loss, peers).await);
+            handles.push(spawn_node(*own, 1, &wire, loss).await);
         }
         // Gossip with every peer, as a node does when its connections come up.
         for (own, handle) in ids.iter().zip(&handles) {
@@ -142,7 +91,7 @@ impl Fleet {
     async fn restart(&mut self, n: usize) {
         self.handles[n].abort();
         self.generation += 1;
-        let handle = spawn_node(self.ids[n], self.generation, &self.wire, self.loss, self.ids.len());
+        let handle = spawn_node(self.ids[n], self.generation, &self.wire, self.loss);
         self.handles[n] = handle.await;
         for other in self.ids.iter().filter(|other| **other != self.ids[n]) {
             self.handles[n].gossip(address::of(*other)).unwrap();
@@ -284,7 +233,7 @@ async fn failures_are_detected_quickly_without_false_alarms() {
     for (peers, loss) in [(12, 0.0), (16, 0.1)] {
         let found = run(peers, loss, Duration::from_secs(60)).await;
         assert_eq!(found.false_alarms, 0, "{}", found.to_json());
-        assert!(found.death_max <= Duration::from_secs(5), "{}", found.to_json());
+        assert!(found.death_max <= DETECTION_MAX, "{}", found.to_json());
     }
 }
 
@@ -310,7 +259,7 @@ async fn rolling_restarts_cause_no_false_alarms() {
     }
     fleet.wait_for_full_view().await;
     let took = fleet.kill(1).await;
-    assert!(took.iter().all(|took| *took <= Duration::from_secs(5)), "{took:?}");
+    assert!(took.iter().all(|took| *took <= DETECTION_MAX), "{took:?}");
 }
 
 /// After five minutes each half has purged the other. The test then requests gossip exchanges, as a reconnect does.
@@ -332,7 +281,7 @@ async fn partition_longer_than_grace_period_heals() {
     assert_eq!(fleet.false_alarms(Duration::from_secs(30)).await, 0);
 }
 
-/// `FABRIC_PEERS=200 FABRIC_LOSS=0.1 FABRIC_SECONDS=900 cargo test --release -p membership --lib -- --ignored
+/// `FABRIC_PEERS=33 FABRIC_LOSS=0.1 FABRIC_SECONDS=900 cargo test --release -p membership --lib -- --ignored
 /// --nocapture liveness::gossip::tests::simulation`
 #[tokio::test(start_paused = true)]
 #[ignore = "takes minutes; it measures"]
@@ -342,6 +291,6 @@ async fn measured() {
         text.and_then(|text| text.parse().ok()).unwrap_or(otherwise)
     }
     let seconds = Duration::from_secs(from("FABRIC_SECONDS", 60));
-    let found = run(from("FABRIC_PEERS", 50), from("FABRIC_LOSS", 0.0), seconds).await;
+    let found = run(from("FABRIC_PEERS", 33), from("FABRIC_LOSS", 0.0), seconds).await;
     println!("{}", found.to_json());
 }

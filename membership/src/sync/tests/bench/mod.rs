@@ -33,7 +33,7 @@ fn push_alone_reaches_all_nodes_of_large_cluster() {
 #[test]
 #[ignore = "benchmark"]
 fn state() {
-    let sizes = std::env::var("FABRIC_PEERS").unwrap_or_else(|_| "100 200 800".to_owned());
+    let sizes = std::env::var("FABRIC_PEERS").unwrap_or_else(|_| "200 800 2000".to_owned());
     for nodes in sizes.split(' ').map(|size| size.parse::<usize>().unwrap()) {
         let mut world = World::new(nodes, 0);
         world.connect();
