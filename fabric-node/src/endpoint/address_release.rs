@@ -45,6 +45,8 @@ const RELEASE_BATCH_MAX: usize = 128;
 /// Maximum number of address claims for which one scan asks the anchors for more signatures. Each updated claim must be
 /// republished to all hosts.
 const WITNESS_BATCH_MAX: usize = 32;
+/// One in so many scans verifies the claims of tunnel addresses.
+const VERIFY_SCANS: u32 = 12;
 
 /// Identifies an address claim of this host: the domain, and the key under which the anchors granted the address.
 type ClaimId = (DomainName, String);
@@ -112,14 +114,14 @@ async fn scan(local: &LocalEndpoints) {
     let mut ticks = tokio::time::interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut release, mut lacking) = (AddressRelease::default(), AddressRecovery::default());
-    loop {
+    for round in (0..VERIFY_SCANS).cycle() {
         ticks.tick().await;
         lacking.scan(local).await;
         let addresses = async {
             let weak = release.withdraw_unused(local).await?;
             release.renew_witnesses(local, weak).await
         };
-        let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(local));
+        let (addresses, tunnels) = tokio::join!(addresses, tunnel_claims::scan(local, round == 0));
         local.retained.save_or_warn();
         if let Err(error) = addresses.and(tunnels) {
             tracing::warn!(%error, "unused addresses cannot be released yet");

@@ -16,14 +16,23 @@ use super::address_release::confirm_own_facts;
 use super::local::LocalEndpoints;
 use crate::reconcile::views::ViewReader;
 
-/// Claims this host's current tunnel addresses and releases its former ones.
-pub(crate) async fn scan(local: &LocalEndpoints) -> Result<(), WriteError> {
+/// Claims this host's current tunnel addresses and releases its former ones. Firm claims are checked only with
+/// `verify`, because that reads every host's addresses and verifies signatures.
+pub(crate) async fn scan(local: &LocalEndpoints, verify: bool) -> Result<(), WriteError> {
     let membership = &local.membership;
     let Some(own) = TunnelAddresses::read(membership) else {
         return Ok(());
     };
     own.withdraw_obsolete(membership).await?;
-    own.claim(membership, &local.views).await?;
+    let anchors = membership.cluster().anchors;
+    let is_firm = |address: &IpAddr| {
+        own.claims
+            .get(&tunnel_claim_key(*address))
+            .is_some_and(|it| it.claim.is_firm(&anchors))
+    };
+    if verify || !own.addresses.iter().all(is_firm) {
+        own.claim(membership, &local.views).await?;
+    }
     free(local).await
 }
 
@@ -122,9 +131,9 @@ fn if_tunnel_claim((scope, key): (Scope, String)) -> Option<String> {
 async fn free(local: &LocalEndpoints) -> Result<(), WriteError> {
     let given_up = local.membership.keys_being_released().await?.into_iter();
     let keys: Vec<String> = given_up.filter_map(if_tunnel_claim).collect();
-    let members = BTreeSet::from_iter(local.views.node_names().into_keys());
+    let members = || BTreeSet::from_iter(local.views.node_names().into_keys());
     if keys.is_empty()
-        || !confirm_own_facts(local, &Scope::System, &members)
+        || !confirm_own_facts(local, &Scope::System, &members())
             .await
             .pending
             .is_empty()
