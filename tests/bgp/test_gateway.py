@@ -18,7 +18,7 @@ from gateway import (
     dual_stack,
     links,
 )
-from traffic import PAYLOAD, PORT, Connection, exchange_datagrams, repeating
+from traffic import PAYLOAD, PORT, Connection, exchange, exchange_datagrams, repeating
 
 import lab
 from lab import eventually
@@ -168,9 +168,13 @@ class Gateway(Case):
     def test_node_that_loses_only_its_default_routes_is_avoided(self):
         unrelated = "198.18.0.0/24", "2001:db8:b::/64"
         self.change_router(*(f"network {prefix}" for prefix in unrelated))
+        eventually(lambda: set(unrelated) <= set(self.site.learned("fab1")))
+        running = [self.enterContext(Connection(self.site.servers, path)) for path in self.site.paths("snat") * 8]
+        exchange(running)
         self.withhold(DEFAULTS, *links("fab1"))
         eventually(lambda: set(self.site.learned("fab1")), set(unrelated))
         self.site.await_active(["fab2"])
+        exchange(running)
         self.assert_works(self.site.paths())
         self.assertIn("NoRoutes", self.site.conditions())
 

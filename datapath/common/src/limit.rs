@@ -1,9 +1,9 @@
 //! Per-endpoint rate limits (the token buckets in `LIMITS`) and conntrack quotas. Connections above a quota are not
 //! refused, but kept in an overflow table ([`LIMIT_CONNECTIONS`]).
 
-use crate::MemberKey;
 #[cfg(doc)]
 use crate::remote_station;
+use crate::{LimitKey, MemberKey};
 
 /// `LimitKey::kind`: ICMP errors sent to an endpoint.
 pub const LIMIT_ICMP: u32 = 1;
@@ -55,6 +55,8 @@ pub const LIMIT_CHOICES: u32 = 22;
 /// `LimitKey::kind`, by domain: flow log events while `FLOW_EVENTS` is more than half full, at the rate of
 /// `LIMIT_CONNECTIONS`.
 pub const LIMIT_EVENTS: u32 = 23;
+/// `LimitKey::kind`, for endpoint 0: no bucket, but the endpoint that last took tokens of `LIMIT_SLOW`, and since when.
+pub const LIMIT_SLOW_USER: u32 = 24;
 /// The lookups that cost one token of `LIMIT_POLICY`.
 pub const POLICY_STEPS: u32 = 256;
 
@@ -95,6 +97,29 @@ const fn rate(second: u64, burst: u64) -> Rate {
 
 /// `Connection::endpoint` in the overflow table: the connection was opened above the rate limit, or is closed.
 pub const CROWD: u32 = u32::MAX;
+/// The slots of each CPU in `TOKENS` and `ESTABLISHED_DELTAS`.
+pub const CPU_SLOTS: usize = 256;
+/// A CPU adds its changes to a counter of `ESTABLISHED` when they reach this amount.
+pub const COUNTER_BATCH: i32 = 32;
+
+layouts! {
+    /// A slot of `TOKENS`: tokens that a CPU has taken in advance.
+    CpuTokens {
+        /// Their bucket.
+        key: LimitKey,
+        /// How many are left.
+        left: u64,
+    }
+
+    /// A slot of `ESTABLISHED_DELTAS`: a CPU's changes that a counter of `ESTABLISHED` does not include yet.
+    CpuDelta {
+        /// The counter.
+        key: u32,
+        /// The sum of the changes.
+        delta: i32,
+    }
+}
+
 /// The default [`Capacity`].
 pub const CONNECTIONS_MAX: u32 = 262_144;
 /// The entries that are reserved for domains with few connections, at the default capacity.

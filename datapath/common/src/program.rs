@@ -60,6 +60,8 @@ pub const SLOT_PROVIDER: u32 = 26;
 pub const SLOT_TRUNK: u32 = 27;
 /// Fragments a routed IPv4 packet.
 pub const SLOT_FRAGMENT: u32 = 28;
+/// Pipeline stage: the megaflow cache for translated connections.
+pub const SLOT_MEGAFLOW_NAT: u32 = 29;
 /// Alias of [`SLOT_CHAIN`].
 pub const SLOT_CHAIN_FLOOD: u32 = SLOT_CHAIN;
 /// Alias of [`SLOT_CHAIN`].
@@ -107,7 +109,7 @@ pub const fn banked(bank: u32, slot: u32) -> u32 {
 }
 
 /// The program of each slot that is in use.
-pub const SLOT_PROGRAMS: [(u32, &str); 29] = [
+pub const SLOT_PROGRAMS: [(u32, &str); 30] = [
     (SLOT_ROUTER, "router"),
     (SLOT_REJECT, "reject"),
     (SLOT_FLOOD, "flood"),
@@ -126,6 +128,7 @@ pub const SLOT_PROGRAMS: [(u32, &str); 29] = [
     (SLOT_SLOW_ENDPOINT, "egress"),
     (SLOT_SLOW_UNDERLAY, "vtep"),
     (SLOT_MEGAFLOW, "megaflow"),
+    (SLOT_MEGAFLOW_NAT, "megaflow_nat"),
     (SLOT_FRAGMENT, "fragment"),
     (SLOT_TRUNK, "trunk"),
     (SLOT_PROVIDER, "provider"),

@@ -11,8 +11,7 @@
 //! `router` sends ICMP replies and errors, `reset` TCP resets, and `flood` BUM and non-IP frames. With a gateway or a load
 //! balancer, `dnat` precedes `forward` and `snat` follows it; `steer` takes packets from `from_outside` and transit frames.
 //!
-//! Nothing else is decided here than what the maps say. A packet of a workload never reaches the host's stack, a
-//! tunnelled one never leaves by a tunnel, and whatever is dropped has a reason and is counted.
+//! Nothing else is decided here than what the maps say. Whatever is dropped has a reason and is counted.
 //! Start reading at `hook/from_endpoint.rs`, then `pipeline/egress.rs`; each file is one step of a packet's way.
 
 #![no_std]

@@ -359,7 +359,7 @@ mod tests {
             strict_vxlan: false,
         };
         let Loaded { maps, ebpf } =
-            load(pins, &kernel, local, datapath_common::Capacity(1024)).expect("load the programs");
+            load(pins, &kernel, local, crate::bpf::sizes::Sizing::new(1024, 1)).expect("load the programs");
         let mut stubs = Stubs {
             ebpf,
             node,

@@ -9,8 +9,7 @@ use aya::maps::{MapData, ProgramArray};
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader};
 use datapath_common::{
-    Capacity, KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, SLOT_PROGRAMS, SLOTS, Settings, is_hook,
-    program_array,
+    KERNEL_SHARED_GENEVE, KERNEL_SHARED_VXLAN, KERNEL_STRICT, SLOT_PROGRAMS, SLOTS, Settings, is_hook, program_array,
 };
 
 use super::attach::Hook;
@@ -19,7 +18,7 @@ use super::features::KernelFeatures;
 use super::maps::{self, Maps};
 use super::object::{self, OBJECT};
 use super::resizable::ResizableMaps;
-use super::sizes;
+use super::sizes::Sizing;
 use crate::error::Error;
 use crate::lower::LocalVtep;
 use crate::sys::grace;
@@ -33,15 +32,10 @@ pub(crate) struct Loaded {
 
 /// Loads the object onto the pinned maps, creating those that are missing, writes the settings, and fills this load's
 /// array of stages. No packet reaches the programs before [`activate`].
-pub(crate) fn load(
-    pins: &Pins,
-    kernel: &KernelFeatures,
-    local: LocalVtep,
-    capacity: Capacity,
-) -> Result<Loaded, Error> {
+pub(crate) fn load(pins: &Pins, kernel: &KernelFeatures, local: LocalVtep, sizing: Sizing) -> Result<Loaded, Error> {
     pins.create()?;
     let cpus = aya::util::nr_cpus().map_or(1, |cpus| cpus as u32);
-    let definitions = sizes::definitions(capacity, cpus)?;
+    let definitions = sizing.definitions(cpus)?;
     let resizable = ResizableMaps::open(&definitions, pins, cpus)?;
     let mut loader = EbpfLoader::new();
     for (name, map) in &definitions {
@@ -52,7 +46,10 @@ pub(crate) fn load(
     for (name, path) in &pinned {
         loader.map_pin_path(name, path);
     }
-    loader.override_global("CAPACITY", &capacity.0, true);
+    loader.override_global("CAPACITY", &sizing.connections, true);
+    loader.override_global("CPUS", &sizing.online_cpus, true);
+    loader.override_global("CACHE_SCALE", &sizing.cache_scale, true);
+    loader.override_global("STATE_SCALE", &sizing.state_scale, true);
     loader.override_global("RESIZABLE", &1_u32, true);
     let mut ebpf = loader.load(OBJECT)?;
     pins.clear_outer()?;
@@ -66,6 +63,7 @@ pub(crate) fn load(
         load_program(&mut ebpf, program)?;
     }
     let mut maps = Maps::open(&ebpf, resizable, pins)?;
+    maps.sizing = sizing;
     write_settings(&mut maps, kernel, local)?;
     for (slot, program) in SLOT_PROGRAMS.into_iter().filter(|(slot, _)| !is_hook(*slot)) {
         fill_slot(&ebpf, slot, program)?;

@@ -13,5 +13,5 @@ pub(crate) mod punt;
 pub(crate) mod rejected;
 pub(crate) mod resizable;
 pub(crate) mod service;
-mod sizes;
+pub(crate) mod sizes;
 pub(crate) mod tcx;

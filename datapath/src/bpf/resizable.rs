@@ -187,6 +187,11 @@ impl ResizableMaps {
         map.resize(size.unwrap_or(map.limit())).map(|()| true)
     }
 
+    /// Enlarges a map to at least `size`, or to its limit.
+    pub(crate) fn enlarge(&self, name: &str, size: u32) -> Result<(), Error> {
+        self.0.get(name).map_or(Ok(()), |map| map.resize(size.min(map.limit())))
+    }
+
     /// Gives the maps of a feature their full size. It is cheap if they have it.
     pub(crate) fn allocate(&self, usage: Usage) -> Result<(), Error> {
         let small = usage.maps().iter().filter(|name| self.partial_size(name).is_some());

@@ -24,9 +24,15 @@ pub(crate) fn diff(installed: &Tables, wanted: &Tables, domains: impl IntoIterat
     }
     tables!(backends Backend, service_backends ServiceBackend, source_ranges SourceRange, services Service);
     tables!(port_owners PortOwner, port_blocks PortBlock);
+    let former_owners = installed
+        .port_owners
+        .iter()
+        .filter(|(key, owner)| wanted.port_owners.get(key) != Some(owner));
+    let slots = BTreeSet::from_iter(former_owners.map(|(_, owner)| slot::station(owner.vni, owner.mac)));
+    operations.extend(slots.into_iter().map(Operation::Bump));
     tables!(search_hosts SearchHost, host_shares HostShare, learned_routes LearnedRoute);
     tables!(vlan_exits VlanExit, vlans Vlan);
-    // Cached flows do not depend on the tables above.
+    // The tables above invalidate no whole domain.
     let uncached = operations.len();
     tables!(host_addresses HostAddress, host_routes HostRoute, gateways Gateway, externals External, floating Floating);
     if operations.len() > uncached {

@@ -26,6 +26,7 @@ use crate::bpf::maps::set_incompatible_aside;
 use crate::bpf::maps::state::MapState;
 use crate::bpf::punt::Punts;
 use crate::bpf::service::{PortId, ServiceReceiver, ServiceSender};
+use crate::bpf::sizes::Sizing;
 use crate::config::Config;
 use crate::diff::diff;
 use crate::diff::plan::Stations;
@@ -93,7 +94,8 @@ impl Datapath {
         let pins = Pins::new(&config.bpffs, config.node);
         ExpeditedRcu::disable_leftover(&pins);
         let capacity = Capacity(config.connections);
-        set_incompatible_aside(&pins, capacity)?;
+        let sizing = Sizing::of_host(capacity, &pins);
+        set_incompatible_aside(&pins, sizing)?;
         let local = LocalVtep {
             ipv4: config.ipv4,
             ipv6: config.ipv6,
@@ -101,7 +103,7 @@ impl Datapath {
             geneve_port: config.geneve_port,
             strict_vxlan: config.strict_vxlan,
         };
-        let Loaded { maps, ebpf } = load(&pins, &kernel, local, capacity)?;
+        let Loaded { maps, ebpf } = load(&pins, &kernel, local, sizing)?;
         let upgrade = Upgrade::begin(&pins)?;
         let mut datapath = Self {
             node: config.node,

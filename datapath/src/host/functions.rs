@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::function::steps::PackageSource;
 use crate::function::steps::status::StepReport;
 use crate::function::{FailMode, FunctionError, FunctionHook, LoadedFunction};
-use crate::monitor::conntrack_gc::seconds;
+use crate::sys::clock::seconds;
 
 impl Datapath {
     /// The functions of all domains, by domain and hook, in the order in which they run.

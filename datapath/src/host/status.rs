@@ -73,7 +73,7 @@ impl CountsCache {
         {
             return Ok(counts);
         }
-        let counts = maps.count_traffic(conntrack_gc::seconds())?;
+        let counts = maps.count_traffic(crate::sys::clock::seconds())?;
         *last = Some((now, counts));
         Ok(counts)
     }
@@ -89,7 +89,7 @@ impl Handles {
             connections: match self
                 .established
                 .get(&ESTABLISHED_DOMAIN)?
-                .map_or(0, conntrack_gc::counter_value)
+                .map_or(0, crate::bpf::maps::counters::counter_value)
             {
                 counted if counted > CONNECTIONS_MAX.into() => counted as usize,
                 _ => self.connections.count(is_live)?,

@@ -26,8 +26,8 @@ use super::datapath::Datapath;
 use crate::bpf::bpffs::Pins;
 use crate::bpf::former_ids;
 use crate::bpf::load::activate;
+use crate::bpf::maps::counters::counter_value;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::counter_value;
 use crate::sys::grace;
 use crate::sys::raw_map::RawMap;
 
@@ -114,9 +114,7 @@ impl Datapath {
             (false, true) => count.saturating_sub(FULL),
             _ => return Ok(()),
         };
-        counters
-            .put(&[(ESTABLISHED_DOMAIN, wanted)])
-            .map_err(|stopped| stopped.error)?;
+        counters.set([(ESTABLISHED_DOMAIN, wanted)])?;
         grace::wait();
         Ok(())
     }

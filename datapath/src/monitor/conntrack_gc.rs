@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use datapath_common::connection::State;
 use datapath_common::{Connection, ESTABLISHED_DOMAIN};
-use nix::time::{ClockId, clock_gettime};
 
 use crate::bpf::maps::Maps;
+use crate::bpf::maps::counters::counter_value;
 use crate::error::Error;
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::Cursor;
 
 /// Number of steps to skip between two scans.
@@ -63,7 +64,7 @@ impl ConntrackGc {
             self.pause -= 1;
             return Ok(0);
         }
-        if !self.sampled && self.skips_left > 0 && maps.established.get(&ESTABLISHED_DOMAIN)?.is_none() {
+        if !self.sampled && self.skips_left > 0 && maps.established.get(&ESTABLISHED_DOMAIN)?.unwrap_or(0) == 0 {
             self.skips_left -= 1;
             return Ok(0);
         }
@@ -95,8 +96,8 @@ impl ConntrackGc {
         self.sample(&counted);
         if self.cursor.is_done() {
             let (right, gone) = corrections(&self.tallies, &counted);
-            maps.established.put(&right).map_err(|stopped| stopped.error)?;
-            maps.established.remove(&gone).map_err(|stopped| stopped.error)?;
+            maps.established
+                .set(right.into_iter().chain(gone.into_iter().map(|key| (key, 0))))?;
             *self = Self {
                 pause: PAUSE_STEPS,
                 skips_left: IDLE_STEPS,
@@ -125,11 +126,6 @@ impl ConntrackGc {
     }
 }
 
-/// A counter's value, or 0 if the programs decremented it below zero.
-pub(crate) fn counter_value(count: u64) -> u64 {
-    if count > i64::MAX.unsigned_abs() { 0 } else { count }
-}
-
 /// The counters to rewrite and the counters to remove. Key 0 means "no endpoint" and is skipped.
 fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> (Vec<(u32, u64)>, Vec<u32>) {
     let (mut right, mut gone) = (Vec::new(), Vec::new());
@@ -148,18 +144,6 @@ fn corrections(tallies: &BTreeMap<u32, Tally>, counted: &BTreeMap<u32, u64>) -> 
 /// Whether a connection has expired or has an unknown state.
 pub(crate) fn is_expired(connection: Connection, now: u32) -> bool {
     State::from_number(connection.state).is_none_or(|state| !state.live(connection.seen, now))
-}
-
-/// The current time on the clock of [`Connection::seen`].
-pub(crate) fn seconds() -> u32 {
-    let time = clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE);
-    // This clock is always available. If it were not, a time of 0 would expire nothing.
-    time.map_or(0, |time| u32::try_from(time.tv_sec()).unwrap_or(u32::MAX))
-}
-
-/// The same clock in milliseconds, wrapping at 32 bits.
-pub(crate) fn milliseconds() -> u32 {
-    clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).map_or(0, |time| std::time::Duration::from(time).as_millis() as u32)
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use datapath_common::{Capacity, ESTABLISHED_DOMAIN, LIMIT_REMOTE};
 use overlay::name::{DomainName, EndpointName};
 
-use super::conntrack_gc::counter_value;
 use crate::bpf::maps::Handles;
+use crate::bpf::maps::counters::counter_value;
 use crate::error::Error;
 
 /// The established connections of a domain or an endpoint on this host.

@@ -3,6 +3,7 @@
 pub(crate) mod allocator;
 pub(crate) mod bpf_syscall;
 pub(crate) mod capture;
+pub(crate) mod clock;
 pub(crate) mod devices;
 mod dump;
 pub(crate) mod events;

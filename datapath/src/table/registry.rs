@@ -82,7 +82,6 @@ macro_rules! map_table {
                 connections "CONNECTIONS": abi::ConnectionKey => abi::Connection, Persistent;
                 half_open "HALF_OPEN": abi::ConnectionKey => abi::Connection, Persistent;
                 crowded "CROWDED": abi::ConnectionKey => abi::Connection, Persistent;
-                established "ESTABLISHED": u32 => u64, Persistent;
                 flows "FLOWS": abi::FlowKey => abi::Flow, Layout;
                 fragments "FRAGMENTS": abi::FragmentKey => abi::FragmentState, Persistent;
                 crowded_fragments "CROWDED_FRAGMENTS": abi::FragmentKey => abi::FragmentState, Layout;
@@ -111,6 +110,8 @@ macro_rules! map_table {
             // Only pinned here; each user opens its own handle.
             pinned {
                 "PROGRAMS": u32 => u32, Persistent;
+                "ESTABLISHED": u32 => u64, Persistent;
+                "ESTABLISHED_DELTAS": u32 => [abi::CpuDelta; abi::CPU_SLOTS], Persistent;
                 "ON_LINK": abi::NeighbourKey => abi::gateway::OnLink, Persistent;
                 "HOST_MACS": abi::vlan::HostMacKey => u32, Persistent;
                 "HOST_MAC_HINTS": u32 => u32, Persistent;

@@ -104,7 +104,8 @@ const TABLES: [&str; 12] = [
     "FLOODS",
 ];
 /// Further maps that the differential tests iterate often.
-const CACHES: [&str; 10] = [
+const CACHES: [&str; 11] = [
+    "MEGAFLOWS",
     "NAT_HALF_OPEN",
     "NAT_CROWDED",
     "CHOICES",
@@ -145,6 +146,7 @@ impl Drop for Harness {
         let Some(sizes) = self.pooled.take().filter(|_| !thread::panicking()) else {
             return;
         };
+        self.clear_cpu_slots();
         clear_all(self.ebpf_mut(), &["PEERS"]);
         for (slot, _) in SLOT_PROGRAMS {
             let mut programs = ProgramArray::try_from(self.map(program_array(slot))).expect("a program array");
@@ -178,6 +180,7 @@ impl Harness {
         self.clear_map::<ConnectionKey, Connection>("HALF_OPEN");
         self.clear_map::<ConnectionKey, Connection>("CROWDED");
         self.clear_map::<u32, u64>("ESTABLISHED");
+        self.clear_cpu_slots();
         self.clear_map::<MemberKey, FloodTarget>("FLOODS");
         self.clear_map::<PuntKey, PuntRule>("PUNT_RULES");
         self.clear_map::<FragmentKey, FragmentState>("FRAGMENTS");

@@ -48,6 +48,30 @@ fn slow_path_is_rate_limited() {
 }
 
 #[test]
+fn only_user_of_the_slow_path_is_not_limited() {
+    let mut harness = Harness::new();
+    let key = LimitKey {
+        endpoint: WEB.endpoint,
+        kind: LIMIT_SLOW,
+    };
+    harness.put(
+        "LIMITS",
+        key,
+        Bucket {
+            tokens: 0,
+            filled: u64::MAX,
+        },
+    );
+    for port in 100..200 {
+        assert!(is_forwarded(
+            &harness,
+            "a new flow",
+            &udp4_ports(&WEB, &DB, (port, 2), b"")
+        ));
+    }
+}
+
+#[test]
 fn connections_above_rate_go_to_overflow_table() {
     let mut harness = Harness::new();
     harness.exhaust(WEB.endpoint, LIMIT_CONNECTIONS);
@@ -325,7 +349,7 @@ fn established_connections_count_against_quota() {
         "incoming connections do not use the outgoing quota"
     );
 
-    harness.put("ESTABLISHED", WEB.endpoint, most);
+    harness.set_established(WEB.endpoint, most);
     let beyond = open(&mut harness, 1001);
     assert!(
         !harness.is_in_connections(beyond),
@@ -347,7 +371,7 @@ fn established_connections_count_against_quota() {
     );
     let full = (AUDIT_CONNECTIONS_FULL.set, AUDIT_CONNECTIONS_FULL.index);
     assert!(harness.audits()[&full] > 0);
-    harness.put("ESTABLISHED", WEB.endpoint, most - 1);
+    harness.set_established(WEB.endpoint, most - 1);
     let last = open(&mut harness, 1002);
     assert!(harness.is_in_connections(last));
     assert_eq!(harness.established(WEB.endpoint), most);

@@ -77,7 +77,7 @@ fn incoming_connections_count_against_responder_quota() {
     assert_eq!(harness.connection_in("CONNECTIONS", first).unwrap().endpoint, theirs);
     assert_eq!((harness.established(theirs), harness.established(WEB.endpoint)), (1, 0));
 
-    harness.put("ESTABLISHED", theirs, u64::from(ESTABLISHED_MAX));
+    harness.set_established(theirs, u64::from(ESTABLISHED_MAX));
     let before = table_full_count(&harness);
     let beyond = opened_to_us(&mut harness, 1001);
     assert_eq!(
@@ -91,7 +91,7 @@ fn incoming_connections_count_against_responder_quota() {
         "outgoing connections have a separate quota"
     );
 
-    harness.put("ESTABLISHED", theirs, u64::from(ESTABLISHED_MAX - 1));
+    harness.set_established(theirs, u64::from(ESTABLISHED_MAX - 1));
     assert!(is_permanent(&mut harness, opened_to_us, 1003));
     assert_eq!(harness.established(theirs), u64::from(ESTABLISHED_MAX));
 }
@@ -128,7 +128,7 @@ fn closing_incoming_connection_releases_quota() {
 #[test]
 fn finished_udp_exchanges_leave_the_quota_to_connections() {
     let mut harness = Harness::new();
-    harness.put("ESTABLISHED", WEB.endpoint, u64::from(ESTABLISHED_MAX / 8 - 1));
+    harness.set_established(WEB.endpoint, u64::from(ESTABLISHED_MAX / 8 - 1));
     assert!(harness.is_in_connections(exchanged(&harness, 1000)));
     assert!(!harness.is_in_connections(exchanged(&harness, 1001)));
     assert_eq!(table_full_count(&harness), 0, "this does not count as a full table");
@@ -141,8 +141,8 @@ fn domain_holds_no_more_connections_than_are_free() {
     let mut harness = Harness::new();
     let (domain, all) = (ESTABLISHED_DOMAIN | RED_DOMAIN, ESTABLISHED_DOMAIN);
     let held = |harness: &mut Harness, of_domain: u32, free: u32| {
-        harness.put("ESTABLISHED", domain, u64::from(of_domain));
-        harness.put("ESTABLISHED", all, u64::from(CONNECTIONS_MAX - free));
+        harness.set_established(domain, u64::from(of_domain));
+        harness.set_established(all, u64::from(CONNECTIONS_MAX - free));
     };
     let open = 5000 + CONNECTIONS_RESERVE;
     held(&mut harness, 5000, open);
@@ -170,8 +170,8 @@ fn domain_below_its_floor_may_use_the_reserve() {
         (1003, CONNECTIONS_FLOOR, CONNECTIONS_RESERVE, false),
         (1004, 0, 0, false),
     ] {
-        harness.put("ESTABLISHED", domain, u64::from(of_domain));
-        harness.put("ESTABLISHED", all, u64::from(CONNECTIONS_MAX - free));
+        harness.set_established(domain, u64::from(of_domain));
+        harness.set_established(all, u64::from(CONNECTIONS_MAX - free));
         let opened = opened_by_us(&mut harness, port);
         assert_eq!(
             harness.is_in_connections(opened),

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use aya::Pod;
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, HashMap, MapData, PerCpuHashMap};
+use aya::maps::{Array, HashMap, MapData, PerCpuArray, PerCpuHashMap, PerCpuValues};
 use datapath::RuleIndex;
 use datapath_common::connection::State;
 use datapath_common::{
-    Address, Bucket, Connection, ConnectionKey, Count, Domain, Factors, FloodTarget, Flow, FlowKey, FragmentKey,
-    FragmentState, Groups, HERE, LimitKey, MemberKey, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey,
-    ROUTE_CONNECTED, Route, RouteKey, Rule, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
+    Address, Bucket, CPU_SLOTS, Connection, ConnectionKey, Count, CpuDelta, CpuTokens, Domain, Factors, FloodTarget,
+    Flow, FlowKey, FragmentKey, FragmentState, Groups, HERE, LIMIT_SLOW, LIMIT_SLOW_USER, LimitKey, MemberKey,
+    NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, Rule, Segment,
+    Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
 use crate::fixtures::{self, Workload};
@@ -93,7 +94,46 @@ impl Harness {
 
     /// An endpoint's count of entries in `CONNECTIONS`.
     pub(crate) fn established(&self, endpoint: u32) -> u64 {
-        self.get("ESTABLISHED", &endpoint).unwrap_or(0)
+        let map = self.loaded().map("ESTABLISHED_DELTAS").expect("the map exists");
+        let map = PerCpuArray::<_, [CpuDelta; CPU_SLOTS]>::try_from(map).expect("deltas");
+        let cpus = map.get(&0, 0).expect("exists");
+        let deltas = cpus.iter().flatten().filter(|slot| slot.key == endpoint);
+        deltas.fold(self.get("ESTABLISHED", &endpoint).unwrap_or(0), |sum: u64, slot| {
+            sum.wrapping_add_signed(slot.delta.into())
+        })
+    }
+
+    /// Overwrites a count, after adding the CPUs' changes to all counts.
+    pub(crate) fn set_established(&mut self, key: u32, count: u64) {
+        for slot in self
+            .take_cpu_slots("ESTABLISHED_DELTAS", CpuDelta::ZERO)
+            .iter()
+            .flatten()
+            .filter(|slot| slot.delta != 0)
+        {
+            self.put(
+                "ESTABLISHED",
+                slot.key,
+                self.established(slot.key).wrapping_add_signed(slot.delta.into()),
+            );
+        }
+        self.put("ESTABLISHED", key, count);
+    }
+
+    /// Discards the tokens and the changes of counts that the CPUs hold.
+    pub(crate) fn clear_cpu_slots(&mut self) {
+        self.take_cpu_slots("ESTABLISHED_DELTAS", CpuDelta::ZERO);
+        self.take_cpu_slots("TOKENS", CpuTokens::ZERO);
+    }
+
+    fn take_cpu_slots<V: Pod>(&mut self, map: &str, empty: V) -> PerCpuValues<[V; CPU_SLOTS]> {
+        let mut map = PerCpuArray::try_from(self.map(map)).expect("slots of this type");
+        let cpus = map.get(&0, 0).expect("exists");
+        let empty = vec![[empty; CPU_SLOTS]; cpus.len()]
+            .try_into()
+            .expect("one value per CPU");
+        map.set(0, empty, 0).expect("map update");
+        cpus
     }
 
     /// The current time on the clock of `Connection::seen`.
@@ -109,6 +149,11 @@ impl Harness {
             filled: u64::MAX,
         };
         self.put("LIMITS", LimitKey { endpoint, kind }, never);
+        self.take_cpu_slots("TOKENS", CpuTokens::ZERO);
+        if kind == LIMIT_SLOW {
+            // That limit applies only while another endpoint uses the slow path.
+            self.exhaust(0, LIMIT_SLOW_USER);
+        }
     }
 
     /// The ID under which `LIMITS` tracks a remote FDB entry.

@@ -128,7 +128,8 @@ impl<'a> Allocator<'a> {
 
     fn read_pressure(&mut self) {
         self.stalled.retain(|_, since| since.elapsed() < REST);
-        for (family, exhausted) in self.tables.take_pressure().unwrap_or_default() {
+        let reported = (!self.ports.is_empty()).then(|| self.tables.take_pressure().unwrap_or_default());
+        for (family, exhausted) in reported.unwrap_or_default() {
             *self.pressure.entry(family).or_default() |= exhausted;
         }
         self.pressure.retain(|family, exhausted| {

@@ -27,7 +27,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
     let reconcile = &local.context.reconcile;
     let (mut applied, mut wanted, mut programmed) = (reconcile.applied(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
-    let (mut bgp, started) = (WantedBgp::default(), Instant::now());
+    let (mut bgp, mut bgp_changed, started) = (WantedBgp::default(), false, Instant::now());
     let count = |wanted: &BTreeMap<_, _>, bgp: &WantedBgp| wanted.len() + bgp.nodes.len() + bgp.prefixes.len();
     applied.mark_changed();
     loop {
@@ -54,7 +54,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
         let is_starting = started.elapsed() < TUNNEL_WAIT && lacks_tunnel(local, &dead);
         let drained = is_starting || is_drained(&local.membership);
         let statuses = monitor.round(&wanted, drained).await;
-        let bgp_changed = bgp_round(local, &mut monitor, &bgp, drained).await;
+        bgp_changed |= bgp_round(local, &mut monitor, &bgp, drained).await;
         match statuses {
             Ok(statuses) => {
                 let uplinks: BTreeMap<_, _> = statuses.iter().map(|(id, it)| (*id, it.uplink)).collect();
@@ -64,7 +64,7 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
                         .with_datapath(|datapath| datapath.set_uplinks(&uplinks).map(|()| uplinks))
                         .await
                     {
-                        Ok(uplinks) => programmed = uplinks,
+                        Ok(uplinks) => (programmed, bgp_changed) = (uplinks, false),
                         Err(error) => tracing::warn!(%error, "cannot program gateways"),
                     }
                 }
@@ -108,7 +108,7 @@ async fn bgp_round(local: &LocalEndpoints, monitor: &mut GatewayMonitor, wanted:
         return false;
     };
     let known = &mut local.context.reconcile.gateways.write().bgp;
-    let has_changed = known.nodes != status.nodes;
+    let has_changed = known.nodes != status.nodes || known.programmed != status.programmed;
     if has_changed || known.problem != status.problem {
         tracing::info!(nodes = ?status.nodes, problem = status.problem, "gateway nodes changed");
     }

@@ -33,7 +33,12 @@ pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured
 async fn record_changes(tables: &NatTables, changes: watch::Sender<Option<Instant>>) {
     loop {
         sleep(TICK).await;
-        if blocking(|| tables.tick()) {
+        let is_due = if tables.has_edges() {
+            blocking(|| tables.tick())
+        } else {
+            tables.tick()
+        };
+        if is_due {
             changes.send_replace(Some(Instant::now()));
         }
     }

@@ -101,12 +101,8 @@ impl FlowLog {
     }
 
     fn scan(&self, since: u64) -> Result<Vec<(&'static str, Observed)>, datapath::Error> {
-        let active = self
-            .agent
-            .maps
-            .connections(None)?
-            .into_iter()
-            .filter(|it| it.outcome.is_open() && it.time + LAG >= since);
+        let period = wallclock::since_epoch().saturating_sub(Duration::from_millis(since.saturating_sub(LAG)));
+        let active = self.agent.maps.active_connections(period)?.into_iter();
         let drops = self.agent.maps.drops(None)?.into_iter().filter(|it| it.time >= since);
         Ok(active
             .map(|it| ("active", it))

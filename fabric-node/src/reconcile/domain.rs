@@ -180,7 +180,7 @@ impl Pass<'_> {
             return self.uninstall().await;
         }
         self.state.is_idle = false;
-        host.paths.set(domain, &wanted.hosts, wanted.encryption);
+        host.paths.set(domain, &wanted.hosts, &wanted.edge, wanted.encryption);
         let begun = Instant::now();
         let applied = match &*update {
             Update::Change(change) => host.datapath.apply_change(change, read_at).await?,
@@ -196,7 +196,9 @@ impl Pass<'_> {
 
     async fn uninstall(&mut self) -> Result<Ports, datapath::Error> {
         if !self.state.is_idle {
-            self.host.paths.set(self.domain, &BTreeMap::new(), Default::default());
+            self.host
+                .paths
+                .set(self.domain, &BTreeMap::new(), &Default::default(), Default::default());
             self.publish(&Update::Remove, &Ports::new()).await;
             self.host.datapath.remove(self.domain).await?;
             self.state.is_idle = true;

@@ -1,10 +1,11 @@
 //! The task that probes the paths to other hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use datapath::{PROBE_INTERVAL, PathState, Prober};
 use membership::id::NodeId;
 use overlay::fact::Vtep;
+use overlay::forwarding::edge::Edge;
 use overlay::name::DomainName;
 use overlay::object::domain::Encryption;
 use tokio::sync::watch;
@@ -12,8 +13,14 @@ use tokio::time::MissedTickBehavior;
 
 use crate::tasks::Tasks;
 
-/// For each domain, the VTEPs of the hosts that its FDB entries point to.
-type HostsByDomain = BTreeMap<DomainName, BTreeMap<NodeId, Vtep>>;
+type HostsByDomain = BTreeMap<DomainName, Hosts>;
+
+/// The hosts that a domain's FDB entries point to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Hosts {
+    vteps: BTreeMap<NodeId, Vtep>,
+    with_backends: BTreeSet<NodeId>,
+}
 
 type PathsByHost = BTreeMap<NodeId, PathState>;
 
@@ -26,12 +33,17 @@ pub(crate) struct ProbeTargets {
 
 impl ProbeTargets {
     /// Sets the remote hosts that a domain needs to reach. Each kind of tunnel that it may use is probed.
-    pub(crate) fn set(&self, domain: &DomainName, hosts: &BTreeMap<NodeId, Vtep>, encryption: Encryption) {
+    pub(crate) fn set(&self, domain: &DomainName, vteps: &BTreeMap<NodeId, Vtep>, edge: &Edge, encryption: Encryption) {
+        let backends = edge.members.values().filter(|member| !member.serves.is_empty());
+        let hosts = &Hosts {
+            vteps: vteps.clone(),
+            with_backends: backends.map(|member| member.host).collect(),
+        };
         for (targets, is_used) in [
             (&self.clear, encryption != Encryption::Required),
             (&self.encrypted, !encryption.is_none()),
         ] {
-            targets.send_if_modified(|wanted| match is_used && !hosts.is_empty() {
+            targets.send_if_modified(|wanted| match is_used && !vteps.is_empty() {
                 true => wanted.insert(domain.clone(), hosts.clone()).as_ref() != Some(hosts),
                 false => wanted.remove(domain).is_some(),
             });
@@ -110,8 +122,20 @@ async fn run(mut prober: Prober, mut wanted: watch::Receiver<HostsByDomain>, fou
 
 fn round(prober: &mut Prober, wanted: &mut watch::Receiver<HostsByDomain>) -> Result<(), datapath::Error> {
     if wanted.has_changed().unwrap_or(false) {
-        let hosts = wanted.borrow_and_update().values().flatten().map(clone_entry).collect();
+        let domains = wanted.borrow_and_update();
+        let hosts = domains
+            .values()
+            .flat_map(|hosts| &hosts.vteps)
+            .map(clone_entry)
+            .collect();
+        let with_backends = domains
+            .values()
+            .flat_map(|hosts| &hosts.with_backends)
+            .copied()
+            .collect();
+        drop(domains);
         prober.set_hosts(&hosts)?;
+        prober.set_backend_hosts(&with_backends);
     }
     prober.round()
 }
@@ -137,7 +161,7 @@ mod tests {
         };
         let hosts: BTreeMap<NodeId, Vtep> = [(NodeId::of_key(&[2; 32]), host)].into();
         let mut changed = |hosts: &BTreeMap<NodeId, Vtep>| {
-            targets.set(&red, hosts, Encryption::None);
+            targets.set(&red, hosts, &Edge::default(), Encryption::None);
             let changed = wanted.has_changed().expect("the sender is alive");
             wanted.mark_unchanged();
             (changed, wanted.borrow().len())

@@ -52,7 +52,7 @@ layouts! {
         zero: u32,
         /// `Segment::zone`. It is not covered by the checksum, so it must be read before that is checked.
         zone: u32,
-        /// Zero.
+        /// With `FLOW_EDGE`: `REFRESH_*`. It is read together with `zone`.
         padding: u32,
         /// The traffic in this direction. Not covered by the checksum, and not updated atomically.
         count: Count,
@@ -87,8 +87,7 @@ pub const FLOW_NAMESPACE: u32 = 4;
 pub const FLOW_REPLY: u32 = 8;
 /// The tunnel is Geneve, not VXLAN.
 pub const FLOW_GENEVE: u32 = 16;
-/// The program `emit` applies `Flow::actions`. Such a flow takes the slow path once per tick, which revalidates its
-/// translation.
+/// The program `emit` applies `Flow::actions`. [`Flow::refresh`] says how the flow is revalidated.
 pub const FLOW_EDGE: u32 = 32;
 /// The packet passes the steps of chains, and leaves through `emit`.
 pub const FLOW_STEPS: u32 = 128;
@@ -103,6 +102,33 @@ const _: () = assert!(((crate::CHAIN_SLOTS - 1) << 8 | crate::CHAIN_LENGTH).lead
 pub const FLOW_FLOOD: u32 = 64;
 /// Only in `MEGAFLOWS`: the checksum covers `Flow::actions`, which holds other data there.
 pub const FLOW_MEGAFLOW: u32 = 64;
+/// The fast path may refresh the flow, which has a conntrack entry. A flow with neither this flag nor
+/// [`REFRESH_UNTRACKED`] leaves the fast path once per tick, and for a FIN.
+pub const REFRESH_CONNECTION: u32 = 1;
+/// The flow also has a translation, which must still be the same.
+pub const REFRESH_TRANSLATION: u32 = 2;
+/// That translation is of a reply to a host's own address, so its key has no domain and no zone.
+pub const REFRESH_HOST_ADDRESS: u32 = 4;
+/// The flow only passes through this gateway node, which keeps no state for it.
+pub const REFRESH_UNTRACKED: u32 = 8;
+/// Such a flow still leaves the fast path once per tick.
+pub const REFRESH_PERIODIC: u32 = 16;
+
+impl Flow {
+    /// Its `REFRESH_*`.
+    #[inline(always)]
+    #[must_use]
+    pub const fn refresh(&self) -> u32 {
+        self.padding
+    }
+
+    /// Sets its `REFRESH_*`.
+    #[inline(always)]
+    pub const fn set_refresh(&mut self, flags: u32) {
+        self.padding = flags;
+    }
+}
+
 /// A cached flow refreshes its conntrack entry once in 256 jiffies, which avoids reading a clock. That is 0.26 to 2.6
 /// seconds, for a kernel `HZ` of 1000 to 100.
 pub const TICK_SHIFT: u32 = 8;

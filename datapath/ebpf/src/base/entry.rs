@@ -99,11 +99,8 @@ pub fn copied<K, V: Copy>(map: &impl Hash<K, V>, key: &K, copy: *mut V) -> Optio
     const { assert!(size_of::<V>() % size_of::<u32>() == 0) };
     let mut entry = map.at(key)?;
     for _ in 0..ATTEMPTS {
-        let (from, to): (*const u32, *mut u32) = (entry.cast_const().cast(), copy.cast());
-        for index in 0..size_of::<V>() / size_of::<u32>() {
-            // SAFETY: within both, which the kernel aligns to eight bytes; volatile, so that it happens between the lookups.
-            unsafe { ptr::write_volatile(to.add(index), ptr::read_volatile(from.add(index))) };
-        }
+        // SAFETY: both are map values. The copy is volatile, so it happens between the lookups.
+        unsafe { super::words::copy_raw(copy, entry) };
         let again = map.at(key)?;
         if ptr::eq(again, entry) {
             return Some(entry);

@@ -2,7 +2,7 @@
 
 use datapath_common::entropy::Entropy;
 use datapath_common::observe::Matches;
-use datapath_common::{Address, GroupList, Port, RuleKey};
+use datapath_common::{Address, Flow, FlowKey, GroupList, Port, RuleKey};
 
 /// For whom a drop is counted.
 #[derive(Clone, Copy)]
@@ -43,6 +43,16 @@ pub struct Arrival {
     /// Family and ECN bits of the outer header.
     pub v4: bool,
     pub ecn: u8,
+}
+
+/// The entry of `MEGAFLOWS` that is being checked or prepared.
+#[repr(C)]
+pub struct Megaflow {
+    pub flow: Flow,
+    /// The packet's outer source and MAC addresses, as in a `Flow`.
+    pub outer: Address,
+    pub frame: [u8; 12],
+    pub key: FlowKey,
 }
 
 /// What the conntrack lookup found, for the policy and commit stages.

@@ -21,10 +21,11 @@ use datapath_common::punt::{PUNT_BYTES, PUNTS_BYTES, PuntHeader, PuntKey, PuntRu
 use datapath_common::step::{Binding, STEP_SLOTS, Steered, Step, StepCounts, StepFlow, StepKey, StepList};
 use datapath_common::vlan::{HostMacKey, Vlan, VlanExit, VlanKey};
 use datapath_common::{
-    Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, Connection, ConnectionKey, Count, DOMAIN_SLOTS, Domain, DropKey,
-    Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function, GroupList, GroupsKey, Hop, IndexedRule,
-    LimitKey, MemberKey, Neighbour, NeighbourKey, Peer, Port, PrefixKey, PrefixPeer, Route, RouteKey, RuleKey, SLOTS,
-    STAGE_SLOTS, STATION_SLOTS, Segment, Settings, Station, StationKey, Trace,
+    Address, Bucket, CHAIN_SLOTS, CONNECTIONS_MAX, CPU_SLOTS, Connection, ConnectionKey, Count, CpuDelta, CpuTokens,
+    DOMAIN_SLOTS, Domain, DropKey, Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Function,
+    GroupList, GroupsKey, Hop, IndexedRule, LimitKey, MemberKey, Neighbour, NeighbourKey, Peer, Port, PrefixKey,
+    PrefixPeer, Route, RouteKey, RuleKey, SLOTS, STAGE_SLOTS, STATION_SLOTS, Segment, Settings, Station, StationKey,
+    Trace,
 };
 
 use super::entry::Copies;
@@ -239,6 +240,10 @@ pub static CROWDED: LruHashMap<ConnectionKey, Connection> = LruHashMap::with_max
 #[map]
 pub static ESTABLISHED: HashMap<u32, u64> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
+/// Each CPU's recent changes to those counts.
+#[map]
+pub static ESTABLISHED_DELTAS: PerCpuArray<[CpuDelta; CPU_SLOTS]> = PerCpuArray::with_max_entries(1, 0);
+
 /// Translations of the connections in `CONNECTIONS`.
 #[map]
 pub static TRANSLATIONS: Resizable<HashMap<ConnectionKey, Translation>> =
@@ -287,7 +292,7 @@ pub static READINESS: LruHashMap<ReadinessKey, u32> = LruHashMap::with_max_entri
 pub static FLOWS: Resizable<LruHashMap<FlowKey, Flow>> = Resizable(LruHashMap::with_max_entries(131_072, 0));
 /// Decisions that hold for any port of the client.
 #[map]
-pub static MEGAFLOWS: Resizable<LruHashMap<FlowKey, Flow>> = Resizable(LruHashMap::with_max_entries(8192, 0));
+pub static MEGAFLOWS: Resizable<LruHashMap<FlowKey, Flow>> = Resizable(LruHashMap::with_max_entries(32_768, 0));
 
 /// What seals of decisions are made with; zero until the first one is.
 #[map]
@@ -304,6 +309,10 @@ pub static CROWDED_FRAGMENTS: LruHashMap<FragmentKey, FragmentState> = LruHashMa
 /// What endpoints may cause.
 #[map]
 pub static LIMITS: Resizable<LruHashMap<LimitKey, Bucket>> = Resizable(LruHashMap::with_max_entries(65_536, 0));
+
+/// The tokens that each CPU has taken from `LIMITS` in advance.
+#[map]
+pub static TOKENS: PerCpuArray<[CpuTokens; CPU_SLOTS]> = PerCpuArray::with_max_entries(1, 0);
 
 /// What was dropped.
 #[map]

@@ -12,6 +12,7 @@ pub(crate) mod nat;
 pub(crate) mod owner;
 pub(crate) mod packet;
 pub(crate) mod resizable;
+pub(crate) mod sizing;
 pub(crate) mod tail_call;
 pub(crate) mod verdict;
 pub(crate) mod walk;

@@ -27,6 +27,8 @@ pub struct Nat {
     pub tracked: bool,
     /// They are in `TRANSLATIONS`.
     pub permanent: bool,
+    /// The decision uses state that changes without invalidating a cache, or that expires unless the pipeline uses it.
+    pub soft_state: bool,
     /// The flow cache key.
     pub arrived: FlowKey,
     /// The tuple as it arrived. For an ICMP error it is the reverse of the quoted tuple.

@@ -8,9 +8,9 @@ use aya_ebpf::helpers::generated::{bpf_jiffies64, bpf_ktime_get_coarse_ns};
 use datapath_common::connection::FLAGS;
 use datapath_common::history::HistoryKey;
 use datapath_common::observe::{Sample, SampleKey};
-use datapath_common::{Address, ConnectionKey, Flow, FlowKey, FragmentKey, Groups, TICK_SHIFT};
+use datapath_common::{Address, ConnectionKey, CpuDelta, Flow, FlowKey, FragmentKey, Groups, TICK_SHIFT};
 
-use super::fields::{Arrival, Evaluation, Owner, Pending, Tracked};
+use super::fields::{Arrival, Evaluation, Megaflow, Owner, Pending, Tracked};
 use super::headers::{Ipv4, Ipv6, MacWords, protocol};
 use super::leg::{self, Detour, Leg};
 use super::maps::{GENERATIONS, SCRATCH};
@@ -24,6 +24,7 @@ pub struct Walk {
     pub flow: Flow,
     /// What an ICMP error quotes; also a buffer for checksums, at a multiple of eight bytes.
     pub quote: [u8; QUOTE],
+    pub megaflow: Megaflow,
     /// For whom it is counted.
     pub owner: Owner,
     /// What leads to the decision.
@@ -96,6 +97,8 @@ pub struct Walk {
     pub opposite: FlowKey,
     pub history: HistoryKey,
     pub history_counter: HistoryKey,
+    /// The sum of `counter::exact_count`.
+    pub sum: CpuDelta,
 }
 
 /// What `flood.rs` does with a frame.
@@ -224,19 +227,26 @@ impl Walk {
         self.ifindex = 0;
         self.answer = ANSWER_NONE;
         self.cache = true;
-        (self.any_client_port, self.from_megaflow, self.quota) = (false, false, 0);
-        (self.moved, self.records) = (false, false);
-        (self.nat.looked_up, self.nat.floating, self.nat.held) = (false, false, false);
-        (
+        self.quota = 0;
+        macro_rules! clear {
+            // SAFETY: they are fields. Plain writes would be merged into a call of `memset`, which loops over bytes.
+            ($($flag:expr),+) => { $(unsafe { (&raw mut $flag).write_volatile(false) };)+ };
+        }
+        clear!(self.any_client_port, self.from_megaflow, self.moved, self.records);
+        clear!(self.to_sharer, self.relayed, self.parsed, self.quotes);
+        clear!(
+            self.nat.looked_up,
+            self.nat.floating,
+            self.nat.held,
+            self.nat.soft_state
+        );
+        clear!(
             self.nat.inbound,
             self.nat.outbound,
             self.nat.translated,
             self.nat.stateful,
-        ) = (false, false, false, false);
-        self.nat.tracked = false;
-        (self.to_sharer, self.relayed) = (false, false);
-        self.parsed = false;
-        self.quotes = false;
+            self.nat.tracked
+        );
         self.leg.then = leg::DELIVER;
         (self.flow.flags, self.flow.zone) = (0, 0);
         self.flow.told = tick();

@@ -34,14 +34,50 @@ pub unsafe fn zero_address(address: &mut Address) {
     }
 }
 
-/// Copies a field of a map value. All such fields lie at multiples of four bytes.
+/// Copies a field of a map value, where BPF needs no alignment.
 #[inline(always)]
 pub fn copy<T: Copy>(to: &mut T, from: &T) {
+    // SAFETY: both are references.
+    unsafe { copy_raw(to, from) }
+}
+
+/// As [`copy`], for an entry that other CPUs may write.
+///
+/// # Safety
+/// Both point into map values.
+#[inline(always)]
+pub unsafe fn copy_raw<T: Copy>(to: *mut T, from: *const T) {
     const { assert!(size_of::<T>() % 4 == 0) };
-    let (to, from) = (ptr::from_mut(to).cast::<u32>(), ptr::from_ref(from).cast::<u32>());
-    for index in 0..size_of::<T>() / 4 {
+    for index in 0..size_of::<T>() / 8 {
         // SAFETY: the word is within both values, which have no padding.
-        unsafe { ptr::write_volatile(to.add(index), ptr::read_volatile(from.add(index))) };
+        unsafe {
+            to.cast::<u64>()
+                .add(index)
+                .write_volatile(from.cast::<u64>().add(index).read_volatile())
+        };
+    }
+    if size_of::<T>() % 8 != 0 {
+        let last = size_of::<T>() / 4 - 1;
+        // SAFETY: as above.
+        unsafe {
+            to.cast::<u32>()
+                .add(last)
+                .write_volatile(from.cast::<u32>().add(last).read_volatile())
+        };
+    }
+}
+
+/// Swaps two addresses in map values.
+#[inline(always)]
+pub fn swap(a: &mut Address, b: &mut Address) {
+    let (a, b) = (ptr::from_mut(a).cast::<u64>(), ptr::from_mut(b).cast::<u64>());
+    for index in 0..2 {
+        // SAFETY: as in `copy`.
+        unsafe {
+            let word = a.add(index).read_volatile();
+            a.add(index).write_volatile(b.add(index).read_volatile());
+            b.add(index).write_volatile(word);
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 use core::ptr::{self, NonNull};
 
 use aya_ebpf::bindings::{BPF_EXIST, BPF_NOEXIST};
-use aya_ebpf::helpers::generated::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::State;
 use datapath_common::{CROWD, Connection, ConnectionKey, EXCHANGE_FRACTION, FLOW_REPLY};
@@ -11,7 +10,8 @@ use datapath_common::{CROWD, Connection, ConnectionKey, EXCHANGE_FRACTION, FLOW_
 use super::quota;
 use crate::base::headers::protocol;
 use crate::base::maps::{CONNECTIONS, CROWDED, HALF_OPEN};
-use crate::base::walk::{NANOSECONDS, Walk};
+use crate::base::walk::Walk;
+use crate::base::words::{copy, swap};
 use crate::base::{audit, entry};
 use crate::parse::transport::is_icmp;
 
@@ -27,13 +27,10 @@ pub fn name(walk: &mut Walk) {
     } else {
         key.ports
     };
-    walk.tuple = ConnectionKey {
-        domain: walk.owner.domain,
-        ports,
-        protocol: walk.flow.zone | key.protocol,
-        source: key.source,
-        destination: key.destination,
-    };
+    let tuple = &mut walk.tuple;
+    (tuple.domain, tuple.ports, tuple.protocol) = (walk.owner.domain, ports, walk.flow.zone | key.protocol);
+    copy(&mut tuple.source, &key.source);
+    copy(&mut tuple.destination, &key.destination);
 }
 
 /// The identifier twice.
@@ -46,7 +43,7 @@ pub fn echo(ports: u32) -> u32 {
 #[inline(always)]
 pub fn reverse(tuple: &mut ConnectionKey) {
     tuple.ports = tuple.ports.rotate_left(16);
-    core::mem::swap(&mut tuple.source, &mut tuple.destination);
+    swap(&mut tuple.source, &mut tuple.destination);
 }
 
 /// Notes when a packet of a connection was seen last.
@@ -221,23 +218,9 @@ pub fn keep(walk: &mut Walk, begins: bool, next: State, share: &Share) {
 
 /// Tells a flow's connection that it lives, or that the first of its ends has no more to say (`flags`: FIN|ACK, else ACK);
 /// false if it does not live, or if that makes it one of another map: the slow path decides.
-#[inline(never)]
-pub fn tell(walk: &mut Walk, v4: bool, flags: u32) -> bool {
-    let Walk { flow, key, tuple, .. } = walk;
-    // SAFETY: no arguments.
-    let now = (unsafe { bpf_ktime_get_coarse_ns() } / NANOSECONDS) as u32;
-    let icmp = is_icmp(key.protocol, v4);
-    *tuple = ConnectionKey {
-        domain: flow.domain,
-        ports: if icmp { echo(key.ports) } else { key.ports },
-        protocol: flow.zone | key.protocol,
-        source: key.source,
-        destination: key.destination,
-    };
-    let reply = flow.flags & FLOW_REPLY != 0;
-    if reply {
-        reverse(tuple);
-    }
+#[inline(always)]
+pub fn tell(walk: &Walk, flags: u32) -> bool {
+    let (key, tuple, now, reply) = (&walk.key, &walk.tuple, walk.now, walk.flow.flags & FLOW_REPLY != 0);
     let (Some(open), Some(said)) = (find(tuple, now), entry::said()) else {
         return false;
     };
@@ -261,5 +244,5 @@ pub fn tell(walk: &mut Walk, v4: bool, flags: u32) -> bool {
         state: next as u32,
         endpoint: said.endpoint,
     };
-    counts && state.permanent() && next.permanent() && CONNECTIONS.insert(&*tuple, connection, BPF_EXIST.into()).is_ok()
+    counts && state.permanent() && next.permanent() && CONNECTIONS.insert(tuple, connection, BPF_EXIST.into()).is_ok()
 }

@@ -1,54 +1,37 @@
 //! Decisions that were made before: valid while nothing they were made from has changed. What is followed is a copy.
 
-use core::ptr;
+use datapath_common::connection::{SYN, State};
+use datapath_common::{Count, FLOW_TUNNEL, Flow, FlowKey};
 
-use datapath_common::connection::{ACK, SYN, State};
-use datapath_common::{Count, FLOW_EDGE, FLOW_TUNNEL, Flow, FlowKey};
-
-use super::{connection, quota, seal};
+use super::{quota, seal};
 use crate::base::address;
 use crate::base::fields::NO_STATE;
 use crate::base::headers::{ETHERNET, MacPair, mac_pair};
 use crate::base::maps::{FLOWS, GENERATIONS};
-use crate::base::walk::{Walk, tick};
-use crate::parse::quick::Quick;
+use crate::base::walk::Walk;
 
 /// Copies into the walk the decision for a packet like this from an interface (0: from a tunnel), if there is one that still holds,
-/// and returns where it stands. Who follows it says so before ([`tell`]).
+/// and returns where it stands. Who follows it says so before (`refresh::record_hit`).
 #[inline(always)]
 pub fn find(walk: &mut Walk, ifindex: u32, frame: &MacPair, outer: &[u8; 16]) -> Option<*mut Flow> {
     let entry = FLOWS.get_ptr_mut(&walk.key)?;
-    copy(walk, entry, ifindex, frame, outer).map(|()| entry)
+    copy(&mut walk.flow, entry, (&walk.key, ifindex), frame, outer).map(|()| entry)
 }
 
 /// Copies a cache entry into the packet context, and checks that it is valid for the packet.
 #[inline(always)]
-pub fn copy(walk: &mut Walk, entry: *const Flow, ifindex: u32, frame: &MacPair, outer: &[u8; 16]) -> Option<()> {
+pub fn copy(
+    flow: &mut Flow,
+    entry: *const Flow,
+    (key, ifindex): (&FlowKey, u32),
+    frame: &MacPair,
+    outer: &[u8; 16],
+) -> Option<()> {
     // SAFETY: the kernel's entry, which this CPU does nothing else with; the walk is this CPU's.
-    if !unsafe { seal::copy(entry, &raw mut walk.flow, &walk.key, ifindex) } {
+    if !unsafe { seal::copy(entry, flow, key, ifindex) } {
         return None;
     }
-    let flow = &walk.flow;
     (same(&flow.frame, frame) && address::same(&flow.outer, outer) && current(flow)).then_some(())
-}
-
-/// Tells the flow's connection of a packet that is going to follow the decision, where it may not know; nothing if the slow
-/// path has to.
-#[inline(always)]
-pub fn tell(walk: &mut Walk, entry: *mut Flow, quick: &Quick, length: u32) -> Option<()> {
-    let now = tick();
-    if walk.flow.told != now || quick.flags != ACK {
-        if walk.flow.flags & FLOW_EDGE != 0 || !connection::tell(walk, quick.v4, quick.flags) {
-            return None;
-        }
-        // SAFETY: one word of the entry. Where that is another flow's by now, its connection is told one tick later.
-        unsafe { ptr::write_volatile(&raw mut (*entry).told, now) };
-    }
-    // SAFETY: two words of the entry. If it has been recycled, another flow counts this packet.
-    let count = unsafe { &mut (*entry).count };
-    count.packets += 1;
-    count.bytes += u64::from(length);
-    Some(())
 }
 
 /// Takes a packet out of its flow's counters, because it passes the flow cache twice.
@@ -57,7 +40,7 @@ pub fn uncount(walk: &Walk, fast: bool, length: u32) {
     if (fast || walk.cacheable())
         && let Some(entry) = FLOWS.get_ptr_mut(&walk.key)
     {
-        // SAFETY: as in `tell`.
+        // SAFETY: two words of the entry. If it has been recycled, another flow is miscounted.
         let count = unsafe { &mut (*entry).count };
         count.packets = count.packets.saturating_sub(1);
         count.bytes = count.bytes.saturating_sub(length.into());
@@ -105,7 +88,7 @@ pub fn remember(walk: &mut Walk) {
         walk.flow.count.packets += 1;
         walk.flow.count.bytes += u64::from(walk.ip.end - walk.ip.start) + ETHERNET as u64;
         if entry.is_some() || quota::remembers(walk) {
-            seal::close(walk);
+            seal::close(&mut walk.flow, &walk.key, walk.ifindex);
             // Where it fails, the next packet takes the slow path, too.
             let _ = FLOWS.insert(&walk.key, &walk.flow, 0);
         }

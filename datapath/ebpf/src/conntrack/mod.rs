@@ -1,6 +1,7 @@
 //! Connection tracking, policy, the flow cache and their quotas.
 
 pub(crate) mod connection;
+pub(crate) mod counter;
 pub(crate) mod events;
 pub(crate) mod expectation;
 pub(crate) mod flow;

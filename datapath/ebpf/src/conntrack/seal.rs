@@ -23,6 +23,7 @@ use crate::base::headers::MacWords;
 use crate::base::maps::SECRETS;
 use crate::base::owner::mac_bytes;
 use crate::base::walk::Walk;
+use crate::base::words;
 
 const _: () = assert!(FLOW_NAME * size_of::<u64>() == size_of::<FlowKey>() + size_of::<u32>());
 const _: () = assert!(FLOW_SAID * size_of::<u64>() == offset_of!(Flow, told));
@@ -40,8 +41,8 @@ const _: () = assert!((ACTIONS + FLOW_ACTIONS) * size_of::<u64>() == size_of::<F
 pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: u32) -> bool {
     let Some(factors) = SECRETS.get(0) else { return false };
     let mut sum = name(key, ifindex, factors);
-    // SAFETY: a word of both. If the entry has become another flow's by now, the sum is wrong.
-    unsafe { ptr::write_volatile(&raw mut (*copy).zone, ptr::read_volatile(&raw const (*entry).zone)) };
+    // SAFETY: the zone and the refresh flags of both. If the entry has become another flow's by now, the sum is wrong.
+    unsafe { words::copy_raw::<u64>((&raw mut (*copy).zone).cast(), (&raw const (*entry).zone).cast()) };
     let (from, to): (*const u64, *mut u64) = (entry.cast(), copy.cast());
     for index in 0..FLOW_SAID {
         // SAFETY: within both; volatile, so that each word is read once, and is the one that is summed up.
@@ -95,25 +96,25 @@ fn factors() -> Option<&'static Factors> {
     Some(factors)
 }
 
-/// Seals the walk's decision.
+/// Seals a decision in the packet context.
 #[inline(always)]
-pub fn close(walk: &mut Walk) {
+pub fn close(flow: &mut Flow, key: &FlowKey, ifindex: u32) {
     let Some(factors) = factors() else { return };
-    let mut sum = name(&walk.key, walk.ifindex, factors);
-    let said: *const u64 = (&raw const walk.flow).cast();
+    let mut sum = name(key, ifindex, factors);
+    let said: *const u64 = ptr::from_ref(flow).cast();
     for index in 0..FLOW_SAID {
         // SAFETY: within the flow, aligned as asserted above.
         let word = unsafe { ptr::read(said.add(index)) };
         sum = add(sum, word, factors[FLOW_NAME + index]);
     }
-    if walk.flow.flags & (FLOW_EDGE | FLOW_STEPS | FLOW_MEGAFLOW) != 0 {
+    if flow.flags & (FLOW_EDGE | FLOW_STEPS | FLOW_MEGAFLOW) != 0 {
         for index in 0..FLOW_ACTIONS {
             // SAFETY: the word is within the flow.
             let word = unsafe { ptr::read(said.add(ACTIONS + index)) };
             sum = add(sum, word, factors[FLOW_NAME + FLOW_SAID + index]);
         }
     }
-    walk.flow.seal = [sum as u32, (sum >> 32) as u32];
+    flow.seal = [sum as u32, (sum >> 32) as u32];
 }
 
 /// Random ones; the first, by which it is known that there are any, last.

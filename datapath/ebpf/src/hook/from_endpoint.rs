@@ -20,7 +20,7 @@ use crate::function::transit;
 use crate::output::drop::action;
 use crate::output::send;
 use crate::parse::quick::{self, Quick};
-use crate::pipeline::{chain, megaflow};
+use crate::pipeline::{chain, megaflow, refresh};
 
 /// At the ingress of the host side of a workload's interface.
 #[classifier]
@@ -79,7 +79,7 @@ fn cached(packet: &mut Packet, walk: &mut Walk, quick: &Quick) -> Option<i32> {
     if quick.longest > flow.mtu as usize || flow.flags & FLOW_ROUTED != 0 && quick.ttl <= 1 {
         return None;
     }
-    flow::tell(walk, entry, quick, packet.len())?;
+    refresh::record_hit(walk, entry, quick, packet.len())?;
     let flow = &walk.flow;
     let load = Load {
         v4: quick.v4,

@@ -20,7 +20,7 @@ use crate::nat::{host, transit};
 use crate::output::drop::action;
 use crate::output::kernel::{self, PACKET_HOST};
 use crate::parse::{icmp, ip, outer, quick, transport};
-use crate::pipeline::chain;
+use crate::pipeline::{chain, megaflow, refresh};
 
 #[classifier]
 pub fn from_outside(ctx: TcContext) -> i32 {
@@ -52,17 +52,12 @@ fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         ether::IPV6 => quick::parse::<false>(packet, ETHERNET, &mut walk.key),
         _ => None,
     };
-    let quick = quick.filter(quick::Quick::is_midstream)?;
-    let entry = flow::find(
-        walk,
-        0,
-        packet.at(0).ok()?,
-        &address::address([packet.ifindex(), 0, 0, 0]),
-    )?;
-    if quick.longest > walk.flow.mtu as usize || quick.ttl <= 1 {
-        return None;
+    let quick = quick.filter(|quick| quick.ttl > 1)?;
+    if !quick.is_midstream() || cached(packet, walk, &quick).is_none() {
+        (walk.ifindex, walk.megaflow.outer) = (0, address::address([packet.ifindex(), 0, 0, 0]));
+        megaflow::set_frame(walk, packet.at(0).ok()?);
+        megaflow::transit::find(walk, quick.flags).filter(|()| quick.longest <= walk.flow.mtu as usize)?;
     }
-    flow::tell(walk, entry, &quick, packet.len())?;
     let inner = Inner {
         start: 0,
         v4: quick.v4,
@@ -76,6 +71,18 @@ fn fast(packet: &mut Packet) -> Option<Result<Verdict, Reason>> {
         endpoint: walk.flow.endpoint,
     };
     Some(chain::arrive_fast(packet, walk, &inner, &quick, owner))
+}
+
+#[inline(always)]
+fn cached(packet: &Packet, walk: &mut Walk, quick: &quick::Quick) -> Option<()> {
+    let entry = flow::find(
+        walk,
+        0,
+        packet.at(0).ok()?,
+        &address::address([packet.ifindex(), 0, 0, 0]),
+    )?;
+    (quick.longest <= walk.flow.mtu as usize).then_some(())?;
+    refresh::record_hit(walk, entry, quick, packet.len())
 }
 
 #[inline(always)]

@@ -18,7 +18,7 @@ use crate::output::{decap, device, encryption, trace};
 use crate::parse::outer::{self, Outer};
 use crate::parse::quick::{self, Quick};
 use crate::parse::tunnel;
-use crate::pipeline::{chain, megaflow, vtep};
+use crate::pipeline::{chain, megaflow, refresh, vtep};
 
 /// At the ingress of an underlay interface.
 #[classifier]
@@ -82,7 +82,7 @@ fn ip<const V4: bool>(
     (arrival.vni, arrival.start, arrival.by_device) = (walk.key.ingress & !FLOW_TUNNEL, start as u32, start == 0);
     (arrival.geneve, arrival.v4, arrival.ecn) = (outer.geneve, outer.v4, outer.ecn);
     (arrival.encrypted, arrival.provider) = (outer.encrypted, outer.provider);
-    (walk.ifindex, walk.flow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
+    (walk.ifindex, walk.megaflow.outer) = (0, address::address(words::copied(&address::words(&outer.source))));
     megaflow::enter(packet, walk, &quick, packet.at(start).ok()?);
     None
 }
@@ -103,7 +103,7 @@ fn cached(
     if start != 0 && device::must_decapsulate(packet, settings, flow, quick.v4 == outer.v4) {
         return Some(TC_ACT_UNSPEC);
     }
-    flow::tell(walk, entry, quick, packet.len() - start as u32)?;
+    refresh::record_hit(walk, entry, quick, packet.len() - start as u32)?;
     let flow = &walk.flow;
     let inner = Inner {
         start,

@@ -5,6 +5,7 @@ use core::ptr;
 use datapath_common::bgp::{EXPORT_MAC, HOPS_MAX, LearnedHop, LearnedRoute};
 use datapath_common::entropy::Entropy;
 use datapath_common::gateway::{EXIT_LEARNED, GATEWAY_BGP, Gateway, HOST_ROUTE_ANNOUNCED, NODES_MAX};
+use datapath_common::nat::TRANSLATION_SNAT;
 use datapath_common::{Address, HERE, Reason};
 
 use super::transit::{self, host_route, is_node, trie_key};
@@ -22,6 +23,7 @@ const NO_NODE: u32 = u32::MAX;
 #[inline(always)]
 pub fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
     let (hash, arrives_from) = (transport::entropy(walk).hash(), return_node(walk));
+    walk.nat.soft_state |= !walk.nat.stateful || walk.nat.entry.flags & TRANSLATION_SNAT == 0;
     let mut best = 0;
     for position in 0..NODES_MAX {
         best = best.max(rank_node(
@@ -68,6 +70,7 @@ fn return_node(walk: &Walk) -> u32 {
 #[inline(never)]
 pub fn remember_node(walk: &mut Walk) {
     let uses_bgp = entry::gateway(walk.source_vni).is_some_and(|it| it.flags & GATEWAY_BGP != 0);
+    walk.nat.soft_state |= uses_bgp;
     if uses_bgp && return_node(walk) != walk.arrival.host {
         let _ = RETURN_NODES.insert(&walk.tuple, &walk.arrival.host, 0);
         flow::forget_both(walk);

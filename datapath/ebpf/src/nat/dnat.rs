@@ -65,7 +65,13 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
     if balance::set_target_port(walk, service) {
         return ports::avoid_ephemeral(walk, TRANSLATION_SERVICE);
     }
-    // A backend would answer its own address without sending the reply.
+    hairpin(walk);
+    ports::keep_source(walk, TRANSLATION_SERVICE)
+}
+
+/// Translates the source of a client that is its own backend. It would answer its own address without sending the reply.
+#[inline(always)]
+pub fn hairpin(walk: &mut Walk) {
     if owner::has(
         walk.source_vni,
         &walk.nat.leaves.destination,
@@ -74,7 +80,6 @@ fn open_service(walk: &mut Walk, service: &Service) -> Result<(), Reason> {
     ) {
         copy(&mut walk.nat.leaves.source, &walk.nat.subject.destination);
     }
-    ports::keep_source(walk, TRANSLATION_SERVICE)
 }
 
 /// Fills in `Nat::subject`, and `Nat::leaves` from the connection's translation if it has one.
@@ -88,11 +93,7 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         connection::name(walk);
         copy(&mut walk.nat.subject, &walk.tuple);
     }
-    let nat = &mut walk.nat;
-    copy(&mut nat.arrived, &walk.key);
-    copy(&mut nat.leaves, &nat.subject);
-    copy(&mut nat.key, &nat.subject);
-    (nat.real_ports, nat.table_key.domain) = (nat.subject.ports, nat.subject.domain);
+    start(walk);
     if walk.ip.is(IP_EARLY) {
         return Ok(());
     }
@@ -109,15 +110,28 @@ pub fn lookup(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         Found::Open if walk.nat.inbound && inbound::has_other_backend(walk) => entries::retire(walk),
         // The connection of a packet from outside is unknown here from now on.
         Found::Closed | Found::Open if walk.nat.inbound && walk.nat.entry.flags & TRANSLATION_DEAD != 0 => {}
-        Found::Closed | Found::Open if applies(walk) => {
-            let nat = &mut walk.nat;
-            reverse_into(&mut nat.leaves, &nat.entry.opposite);
-            (nat.real_ports, nat.stateful, nat.translated) = (nat.entry.real_ports, true, true);
-            nat.tracked = known;
-        }
+        Found::Closed | Found::Open if applies(walk) => adopt(walk, known),
         Found::Closed | Found::Open => {}
     }
     Ok(())
+}
+
+/// Initializes the translation state from `Nat::subject`.
+#[inline(always)]
+pub fn start(walk: &mut Walk) {
+    let nat = &mut walk.nat;
+    copy(&mut nat.arrived, &walk.key);
+    copy(&mut nat.leaves, &nat.subject);
+    copy(&mut nat.key, &nat.subject);
+    (nat.real_ports, nat.table_key.domain, nat.looked_up) = (nat.subject.ports, nat.subject.domain, true);
+}
+
+/// Uses the translation that was found. `tracked`: its connection was found with it.
+#[inline(always)]
+pub fn adopt(walk: &mut Walk, tracked: bool) {
+    let nat = &mut walk.nat;
+    reverse_into(&mut nat.leaves, &nat.entry.opposite);
+    (nat.real_ports, nat.stateful, nat.translated, nat.tracked) = (nat.entry.real_ports, true, true, tracked);
 }
 
 /// Whether a SYN replaces the open translation that was found. A half-closed connection must not pass its backend on.

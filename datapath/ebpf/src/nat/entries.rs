@@ -8,11 +8,12 @@ use datapath_common::nat::{
 };
 use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_TRANSLATIONS};
 
-use crate::base::entry;
+use crate::base::entry::{self, Hash};
 use crate::base::maps::{CHOICES, CONNECTIONS, NAT_CROWDED, NAT_HALF_OPEN, TRANSLATIONS};
+use crate::base::nat::Nat;
 use crate::base::resizable::Resizable;
 use crate::base::walk::Walk;
-use crate::base::words::{copy, equal};
+use crate::base::words::{copy, copy_raw, equal};
 use crate::conntrack::{connection, limit, quota};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,17 +29,40 @@ pub enum Found {
 /// Copies the entry for `Nat::key` and its opposite into the context. Overwrites `Walk::tuple`.
 #[inline(never)]
 pub fn find(walk: &mut Walk) -> Found {
+    match read_pair(walk) {
+        Found::Open => match state(&walk.tuple, walk.now) {
+            // Another CPU may have moved the connection to a map that was searched already.
+            Found::Stale => state(&walk.tuple, walk.now),
+            found => found,
+        },
+        found => found,
+    }
+}
+
+/// As [`find`], but assumes that the connection is open.
+#[inline(always)]
+pub fn read_pair(walk: &mut Walk) -> Found {
     let (nat, tuple) = (&mut walk.nat, &mut walk.tuple);
-    let Some(permanent) = read(&nat.key, &mut nat.entry) else {
+    let in_table = read_both(&TRANSLATIONS, nat);
+    nat.permanent = in_table.is_some();
+    let Some(agree) = in_table
+        .or_else(|| read_both(&NAT_HALF_OPEN, nat))
+        .or_else(|| read_both(&NAT_CROWDED, nat))
+    else {
         return Found::Missing;
     };
-    nat.permanent = permanent;
-    let valid = match nat.entry.flags & TRANSLATION_ORPHAN {
-        0 => read(&nat.entry.opposite, &mut nat.opposite).is_some() && equal(&nat.opposite.opposite, &nat.key),
-        _ => elapsed(nat.entry.created, walk.now) < TRANSLATION_GRACE,
-    };
-    if !valid {
-        return Found::Stale;
+    if !agree {
+        let Some(permanent) = read(&nat.key, &mut nat.entry) else {
+            return Found::Missing;
+        };
+        nat.permanent = permanent;
+        let valid = match nat.entry.flags & TRANSLATION_ORPHAN {
+            0 => read(&nat.entry.opposite, &mut nat.opposite).is_some() && equal(&nat.opposite.opposite, &nat.key),
+            _ => elapsed(nat.entry.created, walk.now) < TRANSLATION_GRACE,
+        };
+        if !valid {
+            return Found::Stale;
+        }
     }
     (tuple.domain, tuple.ports) = (nat.entry.domain, nat.entry.real_ports);
     // In mode `host`, only one of the keys has the zone.
@@ -48,11 +72,29 @@ pub fn find(walk: &mut Walk) -> Found {
     if nat.entry.flags & TRANSLATION_REPLY != 0 {
         connection::reverse(tuple);
     }
-    match state(tuple, walk.now) {
-        // Another CPU may have moved the connection to a map that was searched already.
-        Found::Stale => state(tuple, walk.now),
-        found => found,
-    }
+    Found::Open
+}
+
+/// Copies both entries from one map, if it has the first, and returns whether they agree in every field. Neither was then
+/// recycled during its copy, so they need no second lookup.
+#[inline(always)]
+fn read_both<M: Hash<ConnectionKey, Translation>>(map: &Resizable<M>, nat: &mut Nat) -> Option<bool> {
+    let map = map.current()?;
+    // SAFETY: both are map values.
+    unsafe { copy_raw(&mut nat.entry, map.at(&nat.key)?) };
+    let Some(opposite) = map.at(&nat.entry.opposite) else {
+        return Some(false);
+    };
+    // SAFETY: as above.
+    unsafe { copy_raw(&mut nat.opposite, opposite) };
+    let (entry, opposite) = (&nat.entry, &nat.opposite);
+    let difference = entry.flags ^ opposite.flags ^ TRANSLATION_REPLY
+        | entry.flags & TRANSLATION_ORPHAN
+        | entry.real_ports.rotate_left(16) ^ opposite.real_ports
+        | entry.domain ^ opposite.domain
+        | entry.vni ^ opposite.vni
+        | entry.created ^ opposite.created;
+    Some(difference == 0 && equal(&opposite.opposite, &nat.key))
 }
 
 /// Gives a TFTP server's first packet from its new port the translation of the request, if there is one.
@@ -108,13 +150,13 @@ fn read(key: &ConnectionKey, into: &mut Translation) -> Option<bool> {
 /// Whether the packet's sender writes translations too fast to share `NAT_HALF_OPEN` with the others.
 #[inline(never)]
 fn is_crowded(walk: &Walk) -> bool {
-    !limit::take(quota::sender(walk), LIMIT_TRANSLATIONS, walk.nanoseconds)
+    !limit::take_scaled(quota::sender(walk), LIMIT_TRANSLATIONS, walk.nanoseconds)
 }
 
 /// Writes `Nat::choice` under `key`, unless the entry is new and the domain adds entries too fast.
 #[inline(never)]
 pub fn remember_choice(walk: &Walk, key: &ConnectionKey) {
-    if CHOICES.get_ptr(key).is_some() || limit::take(key.domain, LIMIT_CHOICES, walk.nanoseconds) {
+    if CHOICES.get_ptr(key).is_some() || limit::take_scaled(key.domain, LIMIT_CHOICES, walk.nanoseconds) {
         let _ = CHOICES.insert(key, &walk.nat.choice, 0);
     }
 }
@@ -124,7 +166,11 @@ type Lru = &'static Resizable<LruHashMap<ConnectionKey, Translation>>;
 /// Writes an entry to one of the LRU maps, and removes it from the other.
 #[inline(never)]
 fn put(key: &ConnectionKey, entry: &Translation, crowded: bool) -> bool {
-    let write = |map: Lru, other: Lru| map.insert(key, entry, 0).inspect(|()| _ = other.remove(key)).is_ok();
+    let write = |map: Lru, other: Lru| {
+        map.insert(key, entry, 0)
+            .inspect(|()| _ = other.get_ptr(key).map(|_| other.remove(key)))
+            .is_ok()
+    };
     if crowded {
         write(&NAT_CROWDED, &NAT_HALF_OPEN)
     } else {
@@ -201,12 +247,24 @@ pub fn follow_connection(walk: &Walk) {
             let _ = TRANSLATIONS.insert(&entry.opposite, opposite, 0);
         }
         (true, false) => {
-            let crowded = is_crowded(walk);
-            put(&opposite.opposite, entry, crowded);
-            put(&entry.opposite, opposite, crowded);
+            if !has_copy(&opposite.opposite, entry) || !has_copy(&entry.opposite, opposite) {
+                let crowded = is_crowded(walk);
+                put(&opposite.opposite, entry, crowded);
+                put(&entry.opposite, opposite, crowded);
+            }
             let _ = TRANSLATIONS.remove(&opposite.opposite);
             let _ = TRANSLATIONS.remove(&entry.opposite);
         }
         _ => {}
     }
+}
+
+/// Whether an LRU map still has the entry from the connection's start. The lookup also postpones its eviction.
+#[inline(never)]
+fn has_copy(key: &ConnectionKey, entry: &Translation) -> bool {
+    // SAFETY: it is only compared.
+    NAT_HALF_OPEN
+        .get_ptr(key)
+        .or_else(|| NAT_CROWDED.get_ptr(key))
+        .is_some_and(|copy| equal(unsafe { &*copy }, entry))
 }

@@ -186,6 +186,7 @@ fn to_port_owner(walk: &mut Walk, external: &External) -> Result<(), Reason> {
     walk.nat.table_key.number = port - offset % external.block_size.max(1);
     copy(&mut walk.nat.table_key.address, &walk.key.destination);
     let owner = entry::port_owner(&walk.nat.table_key).ok_or(Reason::NoTranslation)?;
+    (walk.any_client_port, walk.nat.search.block_size) = (true, external.block_size);
     route::enter(walk, owner.vni)?;
     (walk.source_vni, walk.source_mac) = (owner.vni, mac_words(&owner.mac));
     to_station(walk)?;

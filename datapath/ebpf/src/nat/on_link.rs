@@ -30,6 +30,7 @@ pub fn learn(walk: &mut Walk, ifindex: u32) {
     if !matches!(walk.ip.ttl, 64 | 128 | 255) || !is_near(&walk.key.source, &walk.key.destination, walk.ip.v4()) {
         return;
     }
+    walk.nat.soft_state = true;
     let (key, mac) = (&mut walk.nat.neighbour, Ethernet::with(walk.flow.frame, 0).source);
     key.vni = ifindex;
     copy(&mut key.address, &walk.key.source);
@@ -49,6 +50,7 @@ pub fn learn(walk: &mut Walk, ifindex: u32) {
 /// The destination's own MAC address, if it is known. Otherwise the destination becomes a candidate.
 #[inline(never)]
 pub fn resolve(walk: &mut Walk, ifindex: u32) -> Option<&'static OnLink> {
+    walk.nat.soft_state = true;
     let key = &mut walk.nat.neighbour;
     key.vni = ifindex;
     copy(&mut key.address, &walk.key.destination);

@@ -1,9 +1,9 @@
 //! Packets to the outside: SNAT on the workload's host, and the way out of the gateway node.
 
 use datapath_common::gateway::{
-    EXIT_BY_RULE, EXIT_LINK, EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, FRAME_DIRECT, FRAME_REPLY, GATEWAY_BGP,
-    GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_BARE, HOST_ROUTE_BY_RULE, HOST_ROUTE_MULTIPATH,
-    HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
+    EXIT_BY_RULE, EXIT_LINK, EXIT_NEXT_HOP, EXIT_ROUTE, EXTERNAL_ROUTED, EXTERNAL_SNAT, FRAME_DIRECT, FRAME_REPLY,
+    GATEWAY_BGP, GATEWAY_HOST, GATEWAY_SNAT4, GATEWAY_SNAT6, Gateway, HOST_ROUTE_BARE, HOST_ROUTE_BY_RULE,
+    HOST_ROUTE_MULTIPATH, HOST_ROUTE_NODE, NODES_MAX, TRANSIT_OUT,
 };
 use datapath_common::nat::TRANSLATION_SERVICE;
 use datapath_common::{Address, HERE, Reason, slot};
@@ -90,6 +90,7 @@ pub fn from_host(walk: &mut Walk) -> Result<(), Reason> {
         return Err(Reason::WrongVtep);
     }
     search::learn(walk, source);
+    walk.any_client_port = matches!(source.kind, EXTERNAL_SNAT | EXTERNAL_ROUTED);
     walk.nat.answers = kind == FRAME_REPLY;
     copy(&mut walk.nat.leaves.source, &walk.key.source);
     transit::exit(walk, entry::gateway(source.vni).ok_or(Reason::NoGateway)?)

@@ -178,7 +178,7 @@ fn follow_static_route(walk: &mut Walk, ifindex: u32) -> Result<(), Reason> {
     let mut key = trie_key(&walk.key.destination, walk.ip.v4());
     key.data.router = walk.source_vni.to_be_bytes();
     if let Some(route) = EXTERNALS.get(&key) {
-        walk.nat.neighbour.vni = ifindex;
+        (walk.nat.neighbour.vni, walk.nat.soft_state) = (ifindex, true);
         copy(&mut walk.nat.neighbour.address, &route.inner);
         let hop = entry::on_link(&walk.nat.neighbour).filter(|hop| !same(mac_words(&hop.mac), [0; 3]));
         set_destination(walk, hop.ok_or(Reason::NoGateway)?.mac);

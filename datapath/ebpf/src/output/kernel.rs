@@ -79,7 +79,7 @@ pub fn copy(packet: &mut Packet, ifindex: u32) -> Result<(), Reason> {
 pub fn redirect_neighbour(ifindex: u32, next_hop: &Address, v4: bool) -> Result<Verdict, Reason> {
     // SAFETY: integers only, for which zero is valid.
     let mut hop: bpf_redir_neigh = unsafe { core::mem::zeroed() };
-    let words = crate::base::address::words(next_hop);
+    let words = crate::base::address::aligned(next_hop);
     if v4 {
         hop.nh_family = AF_INET;
         hop.__bindgen_anon_1.ipv4_nh = words[3];

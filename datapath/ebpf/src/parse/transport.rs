@@ -128,8 +128,8 @@ pub fn entropy(walk: &Walk) -> Entropy {
     let upper = if walk.ip.is(IP_FRAGMENT) { 0 } else { upper };
     Entropy::of(
         walk.ip.v4(),
-        address::words(&key.source),
-        address::words(&key.destination),
+        address::aligned(&key.source),
+        address::aligned(&key.destination),
         upper,
     )
 }

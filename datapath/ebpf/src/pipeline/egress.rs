@@ -52,7 +52,7 @@ fn try_egress(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
     if port.flags & (PORT_APPLIANCE | PORT_STANDBY) == PORT_APPLIANCE {
         return transit::enter(packet, walk, leg::APPLIANCE);
     }
-    if !limit::take(port.endpoint, LIMIT_SLOW, walk.nanoseconds) {
+    if !limit::take_scaled(port.endpoint, LIMIT_SLOW, walk.nanoseconds) {
         return Err(Reason::RateLimit);
     }
     packet.linear(ETHERNET)?;

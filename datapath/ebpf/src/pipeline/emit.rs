@@ -8,7 +8,7 @@ use datapath_common::gateway::{
 use datapath_common::step::{LEG_NEEDS_DEVICE, LEG_PENDING};
 use datapath_common::vlan::is_provider;
 use datapath_common::{
-    FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, Reason, Settings, ecn,
+    FLOW_EDGE, FLOW_ENCAPSULATE, FLOW_STEPS, KERNEL_DECAP_L3, KERNEL_DECAP_L4, REFRESH_UNTRACKED, Reason, Settings, ecn,
 };
 
 use crate::base::fields::{FRAME_OFFSET_MAX, Inner, Load};
@@ -71,7 +71,7 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
         walk.assume_plain_ip();
     }
     rewrite::apply(packet, &walk.flow, walk.ip.v4())?;
-    if walk.flow.flags & FLOW_EDGE != 0 {
+    if walk.flow.flags & FLOW_EDGE != 0 && walk.flow.refresh() & REFRESH_UNTRACKED == 0 {
         translate::apply(packet, walk)?;
     }
     send(packet, walk, settings, protocol_agrees)

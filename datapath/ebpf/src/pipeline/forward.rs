@@ -7,8 +7,8 @@ use datapath_common::{
     SLOT_SNAT, Segment, slot,
 };
 
-use super::chain;
 use super::finish::finish;
+use super::{chain, megaflow};
 use crate::base::fields::Inner;
 use crate::base::headers::{Ethernet, protocol};
 use crate::base::maps::SETTINGS;
@@ -91,7 +91,7 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
         related::check(walk)?;
     } else if walk.ip.is(IP_EARLY) {
         tracking::authorize_early(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
-    } else {
+    } else if !walk.from_megaflow {
         tracking::authorize(walk, walk.tunnelled(), walk.flow.flags & FLOW_ENCAPSULATE == 0)?;
     }
     if walk.to_sharer && !walk.nat.translated && routed(segment, &Ethernet::with(walk.flow.leaves, 0)) {
@@ -99,8 +99,10 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
         service::resolve(packet, walk);
     }
     prepare_output(packet, walk)?;
+    if walk.any_client_port {
+        megaflow::prepare(walk, segment);
+    }
     if walk.nat.translated || walk.nat.outbound {
-        walk.any_client_port = false;
         return tail_call::next(packet, SLOT_SNAT);
     }
     chain_or_commit(packet, walk)
@@ -109,7 +111,7 @@ fn try_forward(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> 
 /// Continues with the domain's functions, if it has any.
 #[inline(always)]
 pub fn chain_or_commit(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
-    if chain::wants(walk)? {
+    if !walk.from_megaflow && chain::wants(walk)? {
         walk.any_client_port = false;
         chain::prepare(walk);
         return tail_call::next(packet, SLOT_CHAIN);
@@ -213,7 +215,7 @@ pub fn prepare_output(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason
 
 /// Whom an ICMP error is from: the router, or, without one of the family, who would have got the packet.
 #[inline(always)]
-fn speaker(walk: &mut Walk, segment: &Segment) {
+pub fn speaker(walk: &mut Walk, segment: &Segment) {
     let gateway = if walk.ip.v4() {
         address::words(&segment.gateway4)
     } else {

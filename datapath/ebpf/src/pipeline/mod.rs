@@ -14,6 +14,7 @@ pub(crate) mod host_nat;
 pub(crate) mod ingress;
 pub(crate) mod megaflow;
 pub(crate) mod provider;
+pub(crate) mod refresh;
 pub(crate) mod reject;
 pub(crate) mod reset;
 pub(crate) mod router;

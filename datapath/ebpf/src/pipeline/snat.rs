@@ -8,7 +8,7 @@ use datapath_common::punt::KIND_HELD;
 use datapath_common::{FLOW_EDGE, FLOW_ENCAPSULATE, Reason};
 
 use super::finish::finish;
-use super::forward;
+use super::{forward, refresh};
 use crate::base::fields::NO_STATE;
 use crate::base::headers::protocol;
 use crate::base::packet::Packet;
@@ -84,6 +84,7 @@ fn source(walk: &mut Walk) -> Result<(), Reason> {
         flow::forget_both(walk);
     }
     walk.flow.flags |= FLOW_EDGE;
+    walk.flow.set_refresh(refresh::flags(walk));
     walk.flow.actions.ports = dnat::flow_ports(walk, walk.nat.leaves.ports);
     copy(&mut walk.flow.actions.destination, &walk.nat.leaves.destination);
     copy(&mut walk.flow.actions.source, &walk.nat.leaves.source);

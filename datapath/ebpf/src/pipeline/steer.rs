@@ -4,10 +4,12 @@ use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use datapath_common::gateway::TRANSIT_OUT;
 use datapath_common::nat::HOST_DOMAIN;
-use datapath_common::{FLOW_EDGE, FLOW_TUNNEL, Reason, SLOT_EMIT, SLOT_FORWARD, SLOT_HOST_NAT};
+use datapath_common::{
+    FLOW_EDGE, FLOW_TUNNEL, REFRESH_PERIODIC, REFRESH_UNTRACKED, Reason, SLOT_EMIT, SLOT_FORWARD, SLOT_HOST_NAT,
+};
 
 use super::finish::finish;
-use super::forward;
+use super::{forward, megaflow};
 use crate::base::fields::FRAME_OFFSET_MAX;
 use crate::base::headers::{ETHERNET, Ethernet};
 use crate::base::packet::Packet;
@@ -51,7 +53,10 @@ fn try_steer(packet: &mut Packet, walk: &mut Walk) -> Result<Verdict, Reason> {
             }
             return Ok(Verdict::Pass);
         }
-        to_workload(walk)?;
+        if !megaflow::translated::find_inbound(walk) {
+            walk.any_client_port = walk.nat.stateful;
+            to_workload(walk)?;
+        }
         if walk.answer == ANSWER_ECHO {
             return Ok(Verdict::Router);
         }
@@ -122,6 +127,13 @@ fn pass_on(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     walk.flow.actions.ports = walk.key.ports;
     copy(&mut walk.flow.actions.source, &walk.key.source);
     copy(&mut walk.flow.actions.destination, &walk.key.destination);
+    walk.any_client_port &= !walk.nat.stateful;
+    let is_periodic = !walk.any_client_port || walk.nat.soft_state;
+    walk.flow
+        .set_refresh(REFRESH_UNTRACKED | if is_periodic { REFRESH_PERIODIC } else { 0 });
+    if walk.any_client_port && walk.cacheable() {
+        megaflow::transit::remember(walk);
+    }
     walk.cache &= !walk.turns() && icmp::kind(&walk.ip) == Kind::Other;
     flow::remember(walk);
     forward::prepare_output(packet, walk)

@@ -9,16 +9,17 @@ use std::sync::Arc;
 
 use aya::maps::{HashMap, IterableMap as _, Map, MapData, MapError, MapInfo, PerCpuHashMap};
 use aya::{Ebpf, Pod};
-use datapath_common::{self as abi, Capacity, Count, DropKey, MemberKey, Peer, Settings};
+use datapath_common::{self as abi, Count, DropKey, MemberKey, Peer, Settings};
 
 use super::bpffs::{Pins, is_persistent};
 use super::resizable::ResizableMaps;
-use super::sizes::sized_by;
+use super::sizes::Sizing;
 use crate::error::Error;
 use crate::sys::map_handle::{BatchError, MapHandle};
 use crate::table::ids::{EncodedName, LocalIds, Name};
 use crate::table::registry::{Entry, Key, MapKey, Operation, PINNED, Prefix, Size, Tables, map_table};
 
+pub(crate) mod counters;
 mod edge;
 mod repair;
 pub(crate) mod state;
@@ -49,9 +50,9 @@ pub(crate) fn object_pins(pins: &Pins) -> impl Iterator<Item = (&'static str, Pa
 
 /// Sets aside the pinned maps that have other key or value sizes, or too few entries. One with too many stays, so that
 /// lowering the capacity loses no connection.
-pub(crate) fn set_incompatible_aside(pins: &Pins, capacity: Capacity) -> Result<(), Error> {
+pub(crate) fn set_incompatible_aside(pins: &Pins, sizing: Sizing) -> Result<(), Error> {
     pins.adopt_state()?;
-    let entries = BTreeMap::from(sized_by(capacity));
+    let entries = BTreeMap::from(sizing.state_maps());
     let other = PINNED.iter().filter(|map| {
         MapInfo::from_pin(pins.map(map.name)).is_ok_and(|info| {
             (info.key_size() as usize, info.value_size() as usize) != (map.key_size, map.value_size)
@@ -76,6 +77,7 @@ macro_rules! maps {
             $($field: MapHandle<<$key as MapKey>::Raw, $value>,)+
             $(pub(crate) $state: MapHandle<$state_key, $state_value>,)+
             pub(crate) resizable: ResizableMaps,
+            pub(crate) established: counters::Counters,
             audits: Arc<OwnedFd>,
             drops: Arc<OwnedFd>,
             numbers: MapHandle<u32, EncodedName>,
@@ -93,6 +95,7 @@ macro_rules! maps {
                 Ok(Self {
                     $($field: resizable.handle(ebpf, $name)?,)+
                     $($state: resizable.handle(ebpf, $state_name)?,)+
+                    established: counters::Counters::open(ebpf)?,
                     audits: resizable.descriptor(ebpf, "AUDITS")?,
                     drops: resizable.descriptor(ebpf, "DROPS")?,
                     resizable,
@@ -183,6 +186,7 @@ pub(crate) struct Maps {
     written_settings: Option<Settings>,
     /// The pools that were written ahead of their services.
     staged_pools: BTreeSet<u64>,
+    pub(super) sizing: Sizing,
 }
 
 impl Deref for Maps {
@@ -200,6 +204,7 @@ impl Maps {
             handles: handles.into(),
             written_settings: None,
             staged_pools: BTreeSet::new(),
+            sizing: Sizing::new(abi::CONNECTIONS_MAX, 1),
         })
     }
 

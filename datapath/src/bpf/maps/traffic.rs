@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use aya::Pod;
 use datapath_common::nat::HOST_DOMAIN;
-use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, MemberKey};
+use datapath_common::{AUDIT_CONNECTIONS_FULL, AUDIT_VXLAN_RESERVED, ESTABLISHED_DOMAIN, MemberKey};
 
 use super::Maps;
+use crate::bpf::maps::counters::counter_value;
 use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::sys::map_handle::{Cursor, MapHandle};
@@ -45,11 +46,18 @@ impl Maps {
         if stations > FEW_SENDERS {
             self.resizable.allocate(Usage::ManySenders)?;
         }
-        match self.resizable.partial_size("FLOWS") {
-            Some(size) if self.flows.count(|_| true)? < size as usize / 4 => Ok(()),
-            // After a restart, `FLOWS` may be large already, but not the unpinned `MEGAFLOWS`.
-            _ => self.resizable.allocate(Usage::ManyFlows),
+        let initial = self
+            .resizable
+            .partial_size("FLOWS")
+            .filter(|size| *size < self.sizing.flows(0));
+        if let Some(size) = initial
+            && self.flows.count(|_| true)? < size as usize / 4
+        {
+            return Ok(());
         }
+        let established = self.established.get(&ESTABLISHED_DOMAIN)?.map_or(0, counter_value);
+        self.resizable.enlarge("FLOWS", self.sizing.flows(established))?;
+        self.resizable.enlarge("MEGAFLOWS", u32::MAX)
     }
 
     /// Removes the audit counters of all rule sets except `sets`.

@@ -18,8 +18,9 @@ use super::{HashMap, covers};
 use crate::bpf::maps::Handles;
 use crate::error::Error;
 use crate::lower::flag;
-use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
+use crate::monitor::conntrack_gc::is_expired;
 use crate::monitor::nat_gc::{TCP, workload_of};
+use crate::sys::clock::{milliseconds, seconds};
 use crate::table::tables::ip;
 
 /// Exports a domain's state. Each method scans whole maps.

@@ -18,11 +18,12 @@ use overlay::forwarding::edge::{ClosedConnection, TrackedTranslation};
 
 use super::{HashMap, covers};
 use crate::bpf::maps::Handles;
+use crate::bpf::maps::counters::counter_value;
 use crate::bpf::resizable::Usage;
 use crate::error::Error;
 use crate::host::datapath::Datapath;
-use crate::monitor::conntrack_gc::{counter_value, milliseconds, seconds};
 use crate::monitor::nat_gc::{IMPORTED_VNI, connection_of, workload_of};
+use crate::sys::clock::{milliseconds, seconds};
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::address;
 
@@ -242,11 +243,9 @@ impl Importer {
         for (quota, count) in after.iter().filter(|(quota, count)| before.get(quota) != Some(count)) {
             let [old, current] = [before.get(quota).copied(), self.maps.established.get(quota)?]
                 .map(|count| count.map_or(0, counter_value));
-            let written = self
-                .maps
+            self.maps
                 .established
-                .put(&[(*quota, (current + count).saturating_sub(old))]);
-            written.map_err(|stopped| stopped.error)?;
+                .set([(*quota, (current + count).saturating_sub(old))])?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ pub use self::export::Exporter;
 pub use self::import::Importer;
 use super::datapath::Datapath;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::seconds;
+use crate::sys::clock::seconds;
 use crate::table::ids::Name;
 use crate::table::tables::ip;
 

@@ -10,7 +10,8 @@ use super::client::Answer;
 use super::{DnsAnswers, Domain, ENDPOINT_MAX, HOLD, lock};
 use crate::bpf::service::PortId;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::{is_expired, seconds};
+use crate::monitor::conntrack_gc::is_expired;
+use crate::sys::clock::seconds;
 
 /// An address with answers to remove.
 struct Candidate {

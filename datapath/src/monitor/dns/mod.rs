@@ -17,10 +17,10 @@ use overlay::object::policy::DnsNames;
 use serde::{Deserialize, Serialize};
 
 use self::client::{Client, NAMES_MAX};
-use super::conntrack_gc::seconds;
 use crate::bpf::maps::Handles;
 use crate::bpf::service::PortId;
 use crate::error::Error;
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::Cursor;
 use crate::table::ids::DomainIds;
 use crate::table::tables::{address, ip};

@@ -69,6 +69,8 @@ pub struct BgpStatus {
     pub nodes: BTreeMap<Location, [NodeState; 2]>,
     /// Whether each node has a default route, for IPv6 and for IPv4.
     pub has_default: BTreeMap<Location, [bool; 2]>,
+    /// The content of `BGP_NODES`. After a change, cached flows must choose their node again.
+    pub programmed: BTreeMap<Address, BgpNode>,
     /// This host's prefixes, each with whether it is ready for it, and not only the last resort.
     pub announced: BTreeMap<IpNet, bool>,
     pub learned: Arc<LearnedRoutes>,
@@ -182,6 +184,7 @@ impl GatewayMonitor {
             is_isolated.then(|| "it hears no other host, so its routes are only the last resort".to_owned());
         Ok(BgpStatus {
             nodes: states,
+            programmed: nodes,
             has_default,
             announced,
             learned,

@@ -9,7 +9,7 @@ use datapath_common::gateway::OnLink;
 
 use super::election::MISSES;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::seconds;
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::{address, ip};
 

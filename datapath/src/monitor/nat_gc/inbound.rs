@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{NatTables, TCP, zone_of};
 use crate::error::Error;
 use crate::lower::edge::LocalEdge;
-use crate::monitor::conntrack_gc::{milliseconds, seconds};
+use crate::sys::clock::{milliseconds, seconds};
 use crate::sys::map_handle::MapHandle;
 use crate::table::tables::{address, ip};
 

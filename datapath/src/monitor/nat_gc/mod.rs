@@ -26,11 +26,11 @@ use self::schedule::Schedule;
 use self::sweep::Sweep;
 use self::targets::Targets;
 use self::tickle::Tickler;
-use super::conntrack_gc::seconds;
 use crate::bpf::resizable::ResizableMaps;
 use crate::bpf::service::{PortId, ServiceSender};
 use crate::error::Error;
 use crate::lower::edge::LoweredEdge;
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::MapHandle;
 
 pub(crate) const TCP: u32 = 6;
@@ -179,6 +179,11 @@ impl NatTables {
     fn set_hold(&self, key: BlockKey, time: Duration) -> Result<(), Error> {
         let end = seconds().wrapping_add(time.as_secs() as u32);
         self.hold.put(&[(key, end)]).map_err(|stopped| stopped.error)
+    }
+
+    /// Whether [`Self::tick`] has configurations to compare, which may take long.
+    pub fn has_edges(&self) -> bool {
+        lock(&self.history).iter().any(|edges| !edges.is_empty())
     }
 
     /// Takes a snapshot of the gateway and load balancer configuration. A change ends connections only after a full

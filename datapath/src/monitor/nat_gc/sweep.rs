@@ -19,7 +19,8 @@ use super::targets::Targets;
 use super::{Edges, IMPORTED_VNI, NatTables, PortUse, TCP, connection_of, lock, workload_of, zone_of};
 use crate::bpf::service::PortId;
 use crate::error::Error;
-use crate::monitor::conntrack_gc::{is_expired, milliseconds, seconds};
+use crate::monitor::conntrack_gc::is_expired;
+use crate::sys::clock::{milliseconds, seconds};
 use crate::sys::map_handle::{Cursor, MapHandle};
 use crate::table::tables::ip;
 

@@ -6,6 +6,7 @@ mod route;
 mod trace;
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use aya::Ebpf;
 use aya::maps::lpm_trie::Key;
@@ -20,10 +21,11 @@ pub use self::events::FlowEvents;
 use self::record::{Clock, tuple};
 pub use self::record::{Observed, Outcome, RuleMatch, StepDrop};
 pub use self::trace::LiveTrace;
-use super::conntrack_gc::{is_expired, seconds};
+use super::conntrack_gc::is_expired;
 use super::nat_gc::{connection_of, zone_of};
 use crate::bpf::resizable::ResizableMaps;
 use crate::error::Error;
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::MapHandle;
 
 /// Handles of the maps.
@@ -89,14 +91,28 @@ impl Observer {
 
     /// The open and the recently closed connections of a domain, or of all.
     pub fn connections(&self, domain: Option<u32>) -> Result<Vec<Observed>, Error> {
+        self.matching_connections(|key, _| domain.is_none_or(|it| it == key.domain))
+    }
+
+    /// The open connections of all domains that had a packet within `period`.
+    pub fn active_connections(&self, period: Duration) -> Result<Vec<Observed>, Error> {
+        let now = seconds();
+        self.matching_connections(|_, entry| {
+            Outcome::Tracked(entry.state).is_open() && u64::from(elapsed(entry.seen, now)) <= period.as_secs()
+        })
+    }
+
+    fn matching_connections(
+        &self,
+        is_wanted: impl Fn(&ConnectionKey, &Connection) -> bool,
+    ) -> Result<Vec<Observed>, Error> {
         let (mut found, now, clock) = (Connections::new(), seconds(), Clock::read());
         for map in &self.conntrack {
-            for (key, entry) in map.read_all()? {
+            for (key, entry) in map.read_matching(&is_wanted)? {
                 let long_reset =
                     entry.state == State::Reset as u32 && elapsed(entry.seen, now) > State::Closed.timeout();
                 let is_expectation = key.destination == [0; 16];
-                if domain.is_none_or(|it| it == key.domain) && !is_expired(entry, now) && !long_reset && !is_expectation
-                {
+                if !is_expired(entry, now) && !long_reset && !is_expectation {
                     let time =
                         clock.millis(u64::from(now) * 1_000_000_000) - u64::from(elapsed(entry.seen, now)) * 1000;
                     found.insert(
@@ -115,6 +131,7 @@ impl Observer {
 
     /// Adds the data that only the flow cache has: traffic counters and stateless translations.
     fn add_cached(&self, found: &mut Connections) -> Result<(), Error> {
+        let clients = ClientPorts::of(found);
         for (
             FlowKey {
                 ports,
@@ -124,7 +141,9 @@ impl Observer {
                 ..
             },
             flow,
-        ) in self.flows.read_all()?
+        ) in self
+            .flows
+            .read_matching(|key, flow| clients.may_match(key.ports) || clients.may_match(flow.actions.ports))?
         {
             let arrived = ConnectionKey {
                 domain: flow.domain,
@@ -177,5 +196,23 @@ impl Observer {
             }
         }
         Ok(())
+    }
+}
+
+/// The source ports of some connections. They spare a scan most of the flow cache, which may have millions of entries.
+struct ClientPorts(Vec<bool>);
+
+impl ClientPorts {
+    fn of(connections: &Connections) -> Self {
+        let mut ports = vec![false; 1 << 16];
+        connections
+            .keys()
+            .for_each(|(_, _, tuple)| ports[usize::from(tuple.source.port())] = true);
+        Self(ports)
+    }
+
+    /// Whether either half of `FlowKey::ports` is among them.
+    fn may_match(&self, ports: u32) -> bool {
+        self.0[ports as usize >> 16] || self.0[ports as usize & 0xffff]
     }
 }

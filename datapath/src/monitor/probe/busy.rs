@@ -15,8 +15,8 @@ use crate::table::tables::ip;
 
 const FLOWS: &str = "FLOWS";
 const PEERS: &str = "PEERS";
-/// Approximate number of flows examined per step. A full cache takes 16 steps.
-const BATCH: usize = 8192;
+/// Approximate number of flows examined per step. A full cache of the default size takes 64 steps.
+const BATCH: usize = 2048;
 /// A flow is active if it refreshed its conntrack entry within this many ticks (`TICK_SHIFT`): 8 s at `HZ=1000`, 33 s
 /// at `HZ=250`.
 const ACTIVE_TICKS: u32 = 32;
@@ -55,6 +55,12 @@ impl BusyPeers {
             map.map_err(Error::map("open", name))
         };
         Self::of(&open(FLOWS)?, &open(PEERS)?)
+    }
+
+    /// Opens the maps again between two scans, because the flow cache is replaced when it grows.
+    pub(crate) fn reopen(&mut self, pins: &Pins) -> Result<(), Error> {
+        self.flows = Self::open(pins)?.flows;
+        Ok(())
     }
 
     fn of(flows: &Map, peers: &Map) -> Result<Self, Error> {

@@ -91,6 +91,11 @@ impl Path {
         !self.outstanding.is_empty()
     }
 
+    /// Whether the path is up, its MTU is known, and its last probes were answered.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.state().mtu.is_some() && !self.has_outstanding()
+    }
+
     pub(crate) fn state(&self) -> PathState {
         let up = self.verdict == PathVerdict::Up;
         PathState {

@@ -1,6 +1,6 @@
 //! The I/O shell of the path probes: reads the clock and the `PROBES` map, and sends the probes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use crate::table::tables::address;
 pub struct Prober {
     rounds: Rounds,
     busy: BusyPeers,
+    pins: Pins,
     sockets: Sockets,
     probed: HashMap<MapData, Address, Probed>,
     local: LocalVtep,
@@ -88,6 +89,7 @@ impl Prober {
         Ok(Self {
             rounds: Rounds::default(),
             busy: BusyPeers::open(pins)?,
+            pins: pins.clone(),
             sockets,
             probed,
             local,
@@ -120,12 +122,22 @@ impl Prober {
         Ok(())
     }
 
+    /// Names those of the hosts that have backends. Their paths do not count as idle, even without flows.
+    pub fn set_backend_hosts(&mut self, hosts: &BTreeSet<NodeId>) {
+        self.rounds.with_backends = hosts
+            .iter()
+            .filter_map(|host| self.remotes.get(host))
+            .copied()
+            .collect();
+    }
+
     /// Processes the answers and sends the probes that are due. Call it every [`super::PROBE_INTERVAL`].
     pub fn round(&mut self) -> Result<(), Error> {
         if self.rounds.exceeds_round()
             && let Some(busy) = self.busy.step(BUSY_PER_ROUND)?
         {
             self.rounds.prefer(busy);
+            self.busy.reopen(&self.pins)?;
         }
         let mut echoes: BTreeMap<IpAddr, Echoes> = BTreeMap::new();
         let awaited: Vec<(IpAddr, u64)> = self.rounds.awaited().collect();

@@ -1,7 +1,7 @@
 //! Schedules the path probes. It uses no sockets, maps or clock.
 //!
-//! A round runs every 300 ms and probes at most 256 paths. If there are more, up to 192 paths with active flows go
-//! first, and the rest take turns. Busy paths are thus probed in every round, and no path starves.
+//! A round runs every 300 ms and probes at most 256 paths. Up to 192 paths with active flows go
+//! first, and the rest take turns. Only 32 of those may be healthy and without backends, so the idle cost does not grow with the fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,6 +20,8 @@ const JITTER: Duration = Duration::from_millis(50);
 const PER_ROUND: usize = 256;
 /// How many of those may be given to paths with active flows.
 pub(crate) const BUSY_PER_ROUND: usize = 192;
+/// How many may be given to idle paths that are up.
+const IDLE_PER_ROUND: usize = 32;
 /// Maximum number of paths in total.
 const PATHS_MAX: usize = PROBES_MAX as usize;
 /// A longer gap between two calls means that this host stalled, so unanswered probes do not count as lost.
@@ -40,6 +42,7 @@ pub(crate) struct Rounds {
     paths: BTreeMap<IpAddr, Path>,
     /// The peers that carry active flows.
     busy: BTreeSet<IpAddr>,
+    pub(crate) with_backends: BTreeSet<IpAddr>,
     last_call: Duration,
     next: Duration,
 }
@@ -98,9 +101,9 @@ impl Rounds {
         self.next_requests(now)
     }
 
-    /// Whether there are more paths than one round can probe.
+    /// Whether idle paths must take turns.
     pub(crate) fn exceeds_round(&self) -> bool {
-        self.paths.len() > PER_ROUND
+        self.paths.len() > IDLE_PER_ROUND
     }
 
     /// Sets the peers that carry active flows.
@@ -121,11 +124,18 @@ impl Rounds {
             .take(BUSY_PER_ROUND)
             .map(|(_, remote)| *remote)
             .collect();
+        let mut idle = 0;
         for (_, remote) in order {
             if asked.len() == PER_ROUND {
                 break;
             }
-            asked.insert(remote);
+            let is_idle = !self.busy.contains(&remote)
+                && !self.with_backends.contains(&remote)
+                && self.paths.get(&remote).is_some_and(Path::is_settled);
+            idle += usize::from(is_idle);
+            if !is_idle || idle <= IDLE_PER_ROUND {
+                asked.insert(remote);
+            }
         }
         let paths = self.paths.iter_mut().filter(|(remote, _)| asked.contains(*remote));
         paths.flat_map(|(_, path)| path.next_requests(now)).collect()

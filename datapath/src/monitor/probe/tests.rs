@@ -407,6 +407,26 @@ fn busy_paths_go_first_without_starving_the_others() {
 }
 
 #[test]
+fn idle_paths_take_turns_until_one_fails() {
+    let targets = many(200);
+    let mut sim = Sim::new(&[]);
+    sim.want_targets(&targets);
+    sim.rounds.prefer([targets[0].ends.1].into());
+    sim.rounds(10, |_| Some((ms(1), false)));
+    sim.sent.clear();
+    sim.rounds(10, |_| Some((ms(1), false)));
+    let counts = asked(&sim, &targets);
+    assert_eq!((counts[0], counts[1..].iter().sum()), (10, 320));
+    sim.rounds(14, lost);
+    assert!(
+        sim.rounds
+            .states()
+            .values()
+            .all(|path| path.verdict == PathVerdict::Down)
+    );
+}
+
+#[test]
 fn many_busy_paths_leave_room_for_the_others() {
     let targets = many(2000);
     let mut sim = Sim::new(&[]);

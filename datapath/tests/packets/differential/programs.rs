@@ -211,6 +211,7 @@ impl Kernel {
         harness.clear_map::<ConnectionKey, Connection>("HALF_OPEN");
         harness.clear_map::<ConnectionKey, Connection>("CROWDED");
         harness.clear_map::<u32, u64>("ESTABLISHED");
+        harness.clear_cpu_slots();
         harness.clear_map::<FragmentKey, FragmentState>("FRAGMENTS");
         harness.clear_map::<FragmentKey, FragmentState>("CROWDED_FRAGMENTS");
         harness.clear_map::<LimitKey, Bucket>("LIMITS");

@@ -98,6 +98,8 @@ impl Cluster {
             .unwrap()
             .failover_group();
         for ((harness, _), ifindex) in self.hosts.iter_mut().zip([LOOPBACK, 0]) {
+            // The daemon invalidates the caches with this change.
+            harness.clear_flows();
             harness.put(
                 "UPLINKS",
                 id,
@@ -124,6 +126,10 @@ impl Cluster {
             harness.clear_map::<ConnectionKey, Choice>("CHOICES");
             harness.clear_flows();
         }
+    }
+
+    pub(super) fn on_all_hosts(&mut self, change: impl Fn(&mut Harness)) {
+        self.hosts.iter_mut().for_each(|(harness, _)| change(harness));
     }
 
     /// The backends leave the second host, and the gateway node has yet to learn of it.

@@ -1,6 +1,7 @@
 //! Compares every translation with `overlay::model::nat`, byte by byte and across two hosts. Connections use few source
 //! ports, so that their tuples collide.
 
+mod caches;
 mod cluster;
 mod domains;
 mod packets;
