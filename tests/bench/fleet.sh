@@ -180,11 +180,12 @@ fleet_hosts() {
 fleet_peers() {
     local count
     local -a runs=()
-    # The three clusters run side by side. Their clocks are slowed down until the machine counts as 8 cores.
+    # The three clusters run side by side. Their clocks are slowed down until the machine counts as 20 cores, which the
+    # handshakes of a simultaneous start need.
     for count in 50 100 200; do
         namespace "$id-peers$count"
-        (in_namespace "$id-peers$count" faketime -m -f "+0 x$(jq -n "[$(nproc) / 8, 1] | min")" "$(tool fabric-peers)" "$count" |
-            sed "s/ /_$count /; s/_200 / /" >>"$samples") &
+        (in_namespace "$id-peers$count" faketime -m -f "+0 x$(jq -n "[$(nproc) / 20, 1] | min")" "$(tool fabric-peers)" "$count" |
+            sed -u "s/ /_$count /; s/_200 / /" >>"$samples") &
         runs+=("$!")
     done
     for count in "${runs[@]}"; do

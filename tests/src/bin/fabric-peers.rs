@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// It includes one keep-alive of each connection.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
-/// Gossip mentions former neighbours for over a minute, and they change while the cluster forms.
-const SETTLE_PERIOD: Duration = Duration::from_secs(80);
+/// Gossip mentions former neighbours for half a minute, and they change while the cluster forms.
+const SETTLE_PERIOD: Duration = Duration::from_secs(30);
 const WRITES: usize = 21;
 
 #[tokio::main(worker_threads = 1)]

@@ -10,8 +10,8 @@ use crate::id::{ClusterId, NodeId};
 
 /// The time between gossip rounds.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
-/// How long chitchat keeps a dead node's state.
-const DEAD_GRACE: Duration = Duration::from_secs(120);
+/// How long chitchat keeps a dead node's state. It stays in the digests for half of that, and so does a former neighbour.
+const DEAD_GRACE: Duration = Duration::from_secs(40);
 
 /// The configuration for one start of a node, identified by `generation`.
 pub(crate) fn of(node: NodeId, cluster: ClusterId, generation: u64) -> ChitchatConfig {

@@ -27,6 +27,9 @@ const REPORTERS: usize = 2;
 const PARTITION_PERCENT: usize = 30;
 /// Ticks between questions about a lost peer, which may have returned without reaching this node.
 const LOST_INTERVAL: u32 = 30;
+/// After a burst, messages to all peers go out only once in so many ticks. They would feed an overload otherwise.
+const BROADCAST_INTERVAL: u32 = 10;
+const BROADCAST_BURST: u32 = 8;
 /// The most nodes in a message, so that it fits in a datagram.
 const NODES_MAX: usize = 64;
 
@@ -78,8 +81,10 @@ pub(crate) struct Watchdog {
     /// The other connected peers. Releases up to 0.3 send keep-alives to all, and take any datagram for gossip.
     legacy: BTreeSet<NodeId>,
     checks: BTreeMap<NodeId, Check>,
-    /// The nearest neighbours that have just closed their connections. Another peer may have missed that.
-    departed: Vec<NodeId>,
+    /// The neighbours for the next report.
+    unreported: BTreeSet<NodeId>,
+    /// Ticks until the whole burst of broadcasts is available again.
+    broadcast_debt: u32,
     is_partitioned: bool,
 }
 
@@ -90,7 +95,8 @@ impl Watchdog {
             ring: BTreeSet::new(),
             legacy: BTreeSet::new(),
             checks: BTreeMap::new(),
-            departed: Vec::new(),
+            unreported: BTreeSet::new(),
+            broadcast_debt: 0,
             is_partitioned: false,
         }
     }
@@ -115,13 +121,15 @@ impl Watchdog {
             false => (&mut self.legacy, &mut self.ring),
         };
         its.insert(peer);
+        self.unreported.remove(&peer);
         other.remove(&peer);
         self.checks.insert(peer, Check::default());
     }
 
     pub(crate) fn disconnected(&mut self, peer: NodeId) {
         if self.hears(peer) && self.nearest().contains(&peer) {
-            self.departed.push(peer);
+            // Another peer may have missed the close.
+            self.unreported.insert(peer);
         }
         self.ring.remove(&peer);
         self.legacy.remove(&peer);
@@ -181,7 +189,10 @@ impl Watchdog {
         neighbours.iter().for_each(|peer| self.expect_answer(*peer, &received));
         let silent = neighbours.iter().filter(|peer| self.silent(**peer) >= REPORT).count();
         let is_partitioned = silent * 100 > neighbours.len() * PARTITION_PERCENT;
-        if !std::mem::replace(&mut self.is_partitioned, is_partitioned) && is_partitioned {
+        self.broadcast_debt = self.broadcast_debt.saturating_sub(1);
+        self.is_partitioned &= is_partitioned;
+        if is_partitioned && !self.is_partitioned && self.take_broadcast() {
+            self.is_partitioned = true;
             effects
                 .send
                 .extend(self.check_reported(Vec::from_iter(self.ring.clone()), received));
@@ -226,6 +237,12 @@ impl Watchdog {
         nodes.into_iter().map(|node| (node, Message::Ping)).collect()
     }
 
+    fn take_broadcast(&mut self) -> bool {
+        let is_allowed = self.broadcast_debt < BROADCAST_BURST * BROADCAST_INTERVAL;
+        self.broadcast_debt += if is_allowed { BROADCAST_INTERVAL } else { 0 };
+        is_allowed
+    }
+
     fn silent(&self, peer: NodeId) -> u32 {
         self.checks.get(&peer).map_or(0, |check| check.silent)
     }
@@ -254,13 +271,17 @@ impl Watchdog {
 
     /// Reports each peer three times, because datagrams may be lost.
     fn report(&mut self, effects: &mut Effects) {
-        let mut nodes = std::mem::take(&mut self.departed);
+        let mut nodes = std::mem::take(&mut self.unreported);
         nodes.extend(
             self.nearest()
                 .into_iter()
                 .filter(|peer| [REPORT, REPORT + 1, TIMEOUT].contains(&self.silent(*peer))),
         );
-        for nodes in nodes.chunks(NODES_MAX) {
+        if nodes.is_empty() || !self.take_broadcast() {
+            self.unreported = nodes;
+            return;
+        }
+        for nodes in Vec::from_iter(nodes).chunks(NODES_MAX) {
             effects
                 .send
                 .extend(self.ring.iter().map(|peer| (*peer, Message::Report(nodes.to_vec()))));

@@ -179,3 +179,16 @@ fn failures_of_either_release_are_found_during_a_rolling_upgrade() {
         }
     }
 }
+
+#[test]
+fn flapping_neighbour_causes_few_broadcasts() {
+    let mut node = Fleet::new(50, 50).nodes.remove(0);
+    let neighbour = *node.nearest().first().unwrap();
+    let broadcasts = (0..200).filter(|second| {
+        node.connected(neighbour, true);
+        node.disconnected(neighbour);
+        let sent = node.tick(|_| 1000 + second).send;
+        sent.iter().any(|(_, message)| matches!(message, Message::Report(_)))
+    });
+    assert_eq!(broadcasts.count() as u32, BROADCAST_BURST + 200 / BROADCAST_INTERVAL);
+}

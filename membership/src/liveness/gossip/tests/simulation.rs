@@ -237,7 +237,7 @@ async fn failures_are_detected_quickly_without_false_alarms() {
     }
 }
 
-/// All restarts fall within the dead node grace period, so each node leaves three dead generations behind.
+/// Each restart leaves a dead generation behind.
 #[tokio::test(start_paused = true)]
 async fn rolling_restarts_cause_no_false_alarms() {
     const PEERS: usize = 4;
