@@ -297,21 +297,13 @@ fn track(walk: &mut Walk) -> Option<()> {
 /// Whether the stage `dnat` would find a translation or a load balancer. Neither invalidates cached decisions.
 #[inline(never)]
 fn may_be_translated(walk: &mut Walk, opens: bool) -> bool {
-    // A remote client's own host translates. This one may only have leftovers from before a migration, which a SYN removes.
-    let is_remote_client = match walk.tracked.reply {
-        true => walk.flow.flags & FLOW_ENCAPSULATE != 0,
-        false => walk.tunnelled(),
-    };
-    if is_remote_client && !opens {
-        return false;
-    }
     let nat = &mut walk.nat;
     if walk.tracked.reply {
         reverse_into(&mut nat.subject, &walk.tuple);
     } else {
         copy(&mut nat.subject, &walk.tuple);
     }
-    if !is_remote_client && entries::exists(&nat.subject) {
+    if entries::exists(&nat.subject) {
         return true;
     }
     opens && (has_related_translation(walk) || !walk.tunnelled() && balance::service(walk).is_some())
