@@ -150,7 +150,7 @@ mod tests {
             "{odd}"
         );
         assert_eq!(book.hints().len(), 0);
-        for n in 0..2_000 {
+        for n in 0..5_000 {
             put(&mut book, &node(n).to_string(), GOOD);
         }
         assert_eq!(book.hints().len(), NODES_MAX);

@@ -26,7 +26,7 @@ const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Maximum tokens that an anchor stores, including used and expired ones.
 const TOKENS_MAX: usize = 1_000;
 /// Maximum nodes that one token admits.
-const USES_MAX: u32 = 2000;
+const USES_MAX: u32 = 800;
 /// How long an expired token is kept, so that it is refused as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields, default)]
 pub struct TokenRequest {
     /// How many nodes can join with it.
-    #[schema(minimum = 1, maximum = 2000)]
+    #[schema(minimum = 1, maximum = 800)]
     pub uses: u32,
     /// The token's lifetime in seconds.
     #[schema(minimum = 1, maximum = 2_592_000)]
