@@ -73,6 +73,7 @@ run_build() {
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
         # Cargo builds a crate's binaries for its integration tests.
         ! needs_daemon "$name" || [[ $FABRIC_BIN != "$target/debug" ]] || flags[--test=process]=1
+        [[ $name != fleet ]] || flags[--lib]=1
         [[ $name != kernels ]] || flags+=([--test=packets]=1 [--test=wire]=1 [--test=namespaces]=1)
     done
     ((${#flags[@]} == 0)) || build_tests "${!flags[@]}" >"$logs/executables"

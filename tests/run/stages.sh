@@ -26,7 +26,7 @@ is_in_tier() {
 
 needs_root() { ! is_among "${1%/*}" "${LINTS[@]}" "${PURE_CRATES[@]}" clippy doc kernels; }
 
-needs_daemon() { [[ $1 != kernels ]] && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
+needs_daemon() { ! is_among "$1" kernels fleet fuzz && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
 
 run_stage() {
     if [[ -n ${suites[$1]:-} ]]; then run_suite "$1"; else "run_${1//[-\/]/_}"; fi
@@ -57,7 +57,7 @@ run_vlan_traffic() { tests/vlan/run.sh; }
 run_vlan_demo() { deploy/lab.sh --id "t$$-vlan" vlan; }
 run_segment_demo() { deploy/lab.sh --id "t$$-segment" segment; }
 run_segment_soak() { PYTHONPATH=tests python3 -B -m soak --learn --seconds 180; }
-run_fleet() { FABRIC_PEERS=2000 cargo test --workspace --locked --lib -- mesh::watchdog; }
+run_fleet() { FABRIC_PEERS=2000 run_suite membership/lib mesh::watchdog; }
 run_sites() { tests/sites/run.sh; }
 run_incus() { tests/incus/run.sh; }
 run_guide() { tests/guide.sh; }

@@ -23,6 +23,8 @@ const SUSPECT: u32 = 4;
 const TIMEOUT: u32 = 8;
 /// The responsive neighbours on each side of a peer that report it.
 const REPORTERS: usize = 2;
+/// The nodes on each side of a peer that may vouch for it. One further would not watch it if this node lay between them.
+const WITNESSES: usize = ring::REACH - 1;
 /// The share of silent neighbours that suggests a partition, across which no report arrives.
 const PARTITION_PERCENT: usize = 30;
 /// Ticks between questions about a lost peer, which may have returned without reaching this node.
@@ -296,8 +298,8 @@ impl Watchdog {
         for (peer, check) in self.checks.iter().filter(|(_, check)| is_due(check.unconfirmed)) {
             let (around, is_heard) = (ring::around(&self.ring, *peer), |witness: &NodeId| self.hears(*witness));
             let witness = match check.unconfirmed % 2 {
-                0 => around.take(ring::REACH).find(is_heard),
-                _ => around.rev().take(ring::REACH).find(is_heard),
+                0 => around.take(WITNESSES).find(is_heard),
+                _ => around.rev().take(WITNESSES).find(is_heard),
             };
             if let Some(witness) = witness {
                 questions.entry(witness).or_default().push(*peer);
