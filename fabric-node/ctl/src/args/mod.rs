@@ -292,7 +292,7 @@ appears only once it is complete and verified. It contains no keys, history or h
     #[command(subcommand, arg_required_else_help = true)]
     Quarantine(QuarantineCommand),
 
-    /// Manage the cluster version
+    /// Raise the cluster version, or recover from a lost quorum
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterCommand),
 
@@ -304,7 +304,7 @@ appears only once it is complete and verified. It contains no keys, history or h
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenCommand),
 
-    /// Create, list and revoke user certificates for remote API access
+    /// Create, renew, list and revoke user certificates for remote API access
     #[command(subcommand, arg_required_else_help = true)]
     User(UserCommand),
 
