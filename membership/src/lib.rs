@@ -23,6 +23,7 @@ mod sim;
 pub mod store;
 pub mod sync;
 mod task;
+pub mod timer;
 mod wallclock;
 pub mod wire;
 

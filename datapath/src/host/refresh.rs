@@ -30,8 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_DUE: u8 = 16;
 /// A flag without work of its own, which only ends [`Datapath::wakeup`].
 const WAKE: u8 = 32;
-/// Number of periodic checks between two lookups of all routes. No event reports a learned path MTU.
+/// Number of periodic checks between two lookups of all routes. No event reports an ICMP redirect.
 const REROUTE_TICKS: u32 = 10;
+/// With more tunnels, they are looked up only with the drift check, once a minute.
+const FEW_TUNNELS: usize = 300;
 
 /// Kernel events and timers that wait to be handled.
 #[derive(Debug)]
@@ -120,7 +122,7 @@ impl Datapath {
     pub async fn handle_events(&mut self) -> bool {
         self.refresh.pending |= self.refresh.events.take();
         if self.refresh.next_poll <= Instant::now() {
-            self.refresh.next_poll = Instant::now() + POLL_INTERVAL;
+            self.refresh.next_poll = membership::timer::deadline(POLL_INTERVAL);
             self.refresh.pending |= POLL_DUE;
             self.refresh.changed |= self.ports.watch.namespace_differs();
         }
@@ -206,7 +208,10 @@ impl Datapath {
             self.remove_abandoned()?;
             if self.refresh.verify.ticks.is_multiple_of(REROUTE_TICKS) {
                 // Legacy iptables has no notifications.
-                happened |= ROUTES | FIREWALL;
+                happened |= FIREWALL;
+                if self.refresh.verify.ticks == 0 || self.state.installed.tables().peers.len() <= FEW_TUNNELS {
+                    happened |= ROUTES;
+                }
             }
         }
         if let Err(error) = self.restore_host_settings(happened).await {

@@ -26,7 +26,7 @@ pub(super) fn in_use(config: &Config, addresses: &Addresses) -> Vec<IpAddr> {
 /// Resolves when the daemon needs other addresses than `used`.
 pub(super) async fn changed(config: &Config, used: &[IpAddr]) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        membership::timer::sleep(INTERVAL).await;
         let Ok(detected) = config.addresses(&host::read()).map(|it| in_use(config, &it)) else {
             continue;
         };

@@ -12,7 +12,7 @@ use membership::service::Liveness;
 use overlay::forwarding::Location;
 use overlay::name::{DomainName, Mac, Vni};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::reconcile::Handle;
@@ -44,7 +44,7 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
     let mut reported = BTreeMap::<(DomainName, NodeId), Connections>::new();
     let mut pause = REST;
     loop {
-        sleep(pause).await;
+        membership::timer::sleep(pause).await;
         let mut domains = domains(&context.reconcile, context.membership.id());
         if domains.is_empty() || context.membership.upgrade().agreed < SINCE {
             reported.clear();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::{NAT_LINGER, NatTables, PortUse};
+use membership::timer;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -32,7 +33,7 @@ pub(super) async fn run(local: &LocalEndpoints, tables: Arc<NatTables>, measured
 /// Publishes the time at which a change of a gateway or load balancer last called for a sweep.
 async fn record_changes(tables: &NatTables, changes: watch::Sender<Option<Instant>>) {
     loop {
-        sleep(TICK).await;
+        timer::sleep(TICK).await;
         let is_due = if tables.has_edges() {
             blocking(|| tables.tick())
         } else {
@@ -88,7 +89,7 @@ async fn sweep_periodically(
     };
     let mut pause = REST;
     loop {
-        sleep(pause).await;
+        timer::sleep(pause).await;
         let (tables, started, applied) = (tables.clone(), Instant::now(), is_applied(local));
         if changed.borrow().is_some_and(|at| at.elapsed() < NAT_LINGER) || has_edges() {
             match spawn_blocking(move || tables.sweep(applied)).await {

@@ -170,7 +170,7 @@ impl Handle {
     pub(crate) async fn watch_paths(self, mut paths: Paths, membership: Membership) {
         let mut last_sent = Unreachable::default();
         // Poll as well: gossip may declare a host dead at any time after its path went down.
-        while tokio::time::timeout(LIVENESS_POLL, paths.changed()).await != Ok(false) {
+        while tokio::time::timeout_at(membership::timer::deadline(LIVENESS_POLL), paths.changed()).await != Ok(false) {
             let is_down = |(host, path): (&NodeId, &PathState)| (path.verdict == PathVerdict::Down).then_some(*host);
             let mut now = Unreachable {
                 down: paths.clear.borrow().iter().filter_map(is_down).collect(),

@@ -39,7 +39,7 @@ pub(crate) async fn run(directory: Directory) {
                 Err(_) => {}
             }
         }
-        tokio::time::sleep(SCAN_INTERVAL).await;
+        membership::timer::sleep(SCAN_INTERVAL).await;
     }
 }
 

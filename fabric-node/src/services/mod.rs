@@ -29,7 +29,7 @@ use datapath::{
     Reason, ServiceReceiver, ServiceSender,
 };
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::dns::answers::expire as expire_dns_answers;
@@ -69,8 +69,7 @@ pub(crate) async fn run(
 ) {
     let mut server = Server::new(local.clone(), sender.clone(), hold);
     let mut checks = AbortOnDropHandle::new(tokio::spawn(health::run(local, sender, server.health.clone())));
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = membership::timer::interval(TICK);
     loop {
         tokio::select! {
             biased;

@@ -110,6 +110,11 @@ impl SkewEstimator {
         Some(node)
     }
 
+    /// Whether no query is due, whichever peers are connected.
+    pub(crate) fn is_waiting(&self, now: Duration) -> bool {
+        self.offsets.len() >= INITIAL_SAMPLES && self.last_query.is_some_and(|last| now < last + QUERY_INTERVAL)
+    }
+
     /// Records a peer's clock reading.
     pub(crate) fn record_sample(&mut self, node: NodeId, sample: ClockSample) {
         let took = sample.answered.saturating_sub(sample.requested);

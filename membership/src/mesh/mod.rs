@@ -17,6 +17,7 @@ mod listen;
 pub(crate) mod queue;
 mod refusals;
 pub(crate) mod ring;
+mod shared;
 mod socket;
 mod table;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,10 +48,10 @@ pub(crate) use self::call::Class;
 pub(crate) use self::call::read as read_call;
 use self::dialer::Dialer;
 use self::limits::connections::ConnectionLimiter;
-use self::limits::gossip_rate::GossipRateLimiter;
 use self::queue::{Bounds, Queue};
 use self::refusals::Refusals;
-use self::table::{ConnectionEntry, Dialled, Table};
+use self::shared::{Shared, TlsConfig};
+use self::table::Table;
 use self::tls::TlsError;
 use self::watchdog::{Silence, Watchdog};
 use crate::counter::{Counter, Counters};
@@ -147,51 +148,6 @@ impl WeakMesh {
     pub(crate) fn upgrade(&self) -> Option<Mesh> {
         self.0.upgrade().map(Mesh)
     }
-}
-
-/// The trusted roots and the client TLS configuration, which are replaced together.
-#[derive(Debug)]
-struct TlsConfig {
-    roots: Roots,
-    client: quinn::ClientConfig,
-}
-
-impl TlsConfig {
-    fn new(key: &NodeKey, certificate: &Bytes, roots: Roots) -> Result<Arc<Self>, TlsError> {
-        let client = tls::member(key, certificate, &roots)?;
-        Ok(Arc::new(Self { roots, client }))
-    }
-}
-
-#[derive(Debug)]
-struct Shared {
-    own: NodeId,
-    endpoint: Endpoint,
-    tls_config: Mutex<Arc<TlsConfig>>,
-    handlers: Handlers,
-    counters: Arc<Counters>,
-    refusals: Refusals,
-    table: Mutex<Table>,
-    /// It is locked after `table`.
-    watchdog: Mutex<Watchdog>,
-    /// Nodes that were removed from the cluster. They are refused even with a valid certificate.
-    removed: Mutex<BTreeSet<NodeId>>,
-    /// Peers that refused this node as removed, and have not connected since.
-    refused_by: Mutex<BTreeSet<NodeId>>,
-    /// Tells this process from others with the same key.
-    instance: u64,
-    wire: Versions,
-    cluster_version: AtomicU16,
-    dialer: Mutex<Dialer>,
-    /// Wakes the dialling task when a peer starts waiting to be dialled.
-    dial_wanted: tokio::sync::Notify,
-    events: mpsc::Sender<Event>,
-    gossip: Arc<Queue<(NodeId, Bytes)>>,
-    gossip_limiter: Mutex<GossipRateLimiter>,
-    connection_limiter: ConnectionLimiter,
-    stop: CancellationToken,
-    failed: CancellationToken,
-    tasks: TaskTracker,
 }
 
 impl Mesh {
@@ -392,11 +348,8 @@ impl Mesh {
 
     /// Whether one of `nodes` refused this node as removed, and none of them is connected.
     pub(crate) fn is_refused_as_removed_by(&self, nodes: &[NodeId]) -> bool {
-        // Release the table lock before taking the next one: `Shared::register` holds both at once.
-        let connected = self.0.table().peers();
-        let refused_by = self.0.refused_by();
-        let is_there = |node| connected.contains_key(node);
-        !nodes.iter().any(is_there) && nodes.iter().any(|node| refused_by.contains(node))
+        !nodes.iter().any(|node| self.is_connected(*node))
+            && nodes.iter().any(|node| self.0.refused_by().contains(node))
     }
 
     /// The connected peers, with their smoothed round-trip times.
@@ -430,130 +383,13 @@ impl Mesh {
 
     /// Notifies the peers and closes the endpoint, waiting at most 2 s.
     pub(crate) async fn close(&self) {
+        self.close_now();
         let shared = &self.0;
-        shared.stop.cancel();
-        shared
-            .endpoint
-            .close((Close::Shutdown as u32).into(), b"the node is shutting down");
         shared.tasks.close();
         let _late = timeout(CLOSE_DEADLINE, async {
             shared.tasks.wait().await;
             shared.endpoint.wait_idle().await;
         })
         .await;
-    }
-}
-
-impl Shared {
-    fn tls_config(&self) -> Arc<TlsConfig> {
-        self.tls_config.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// The cluster's wire version.
-    fn cluster_version(&self) -> u16 {
-        self.cluster_version.load(Ordering::Relaxed)
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn watchdog(&self) -> MutexGuard<'_, Watchdog> {
-        self.watchdog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn expect_answer(&self, peer: NodeId) {
-        let table = self.table();
-        self.watchdog().expect_answer(peer, |peer| table.received(peer));
-    }
-
-    fn refused_by(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.refused_by.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn removed(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.removed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn dialer(&self) -> MutexGuard<'_, Dialer> {
-        self.dialer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn refuse(&self, counter: Counter, from: SocketAddr, words: &str) {
-        self.refusals.record(counter, from, words, wallclock::monotonic());
-    }
-
-    /// Registers a connection, unless the peer has a preferred one or an admission condition has changed since the
-    /// handshake. The dialer is updated under the table lock, so that it cannot mistake the end of an old connection
-    /// for the end of this one.
-    async fn register(
-        &self,
-        peer: NodeId,
-        dialled: Dialled,
-        connection: Connection,
-        wire: u16,
-        instance: Option<u64>,
-    ) -> Result<ConnectionEntry, Close> {
-        let entry = {
-            let mut table = self.table();
-            // Code that changes one of these conditions scans the table afterwards, so either it finds this connection
-            // or this check sees the change.
-            if self.removed().contains(&peer) {
-                return Err(Close::Removed);
-            }
-            if wire < self.cluster_version() {
-                return Err(Close::WireVersion);
-            }
-            if !admission::is_signed_by(&connection, &self.tls_config().roots) {
-                return Err(Close::Certificate);
-            }
-            let entry = table
-                .insert(peer, dialled, connection, wire, instance)
-                .ok_or(Close::Duplicate)?;
-            self.dialer().connected(peer);
-            self.watchdog().connected(peer, instance.is_some());
-            self.refused_by().remove(&peer);
-            entry
-        };
-        self.counters.add(Counter::LinksUp);
-        self.emit(Event::Up(peer, wire)).await;
-        Ok(entry)
-    }
-
-    /// Unregisters a connection, unless another one has replaced it.
-    async fn unregister(&self, peer: NodeId, serial: u64) {
-        {
-            let mut table = self.table();
-            if !table.remove(peer, serial) {
-                return;
-            }
-            self.watchdog().disconnected(peer);
-            self.dialer()
-                .disconnected(peer, wallclock::monotonic(), &mut rand::rng());
-        }
-        self.dial_wanted.notify_one();
-        self.counters.add(Counter::LinksDown);
-        self.emit(Event::Down(peer)).await;
-    }
-
-    /// Sends an event to the owner. Waits while the owner is busy, which applies backpressure to the peer through QUIC.
-    /// The event is dropped if the owner is gone.
-    async fn emit(&self, event: Event) {
-        tokio::select! {
-            _gone = self.events.send(event) => {}
-            () = self.stop.cancelled() => {}
-        }
-    }
-
-    fn on_gossip(&self, from: NodeId, connection: &Connection, message: Bytes) {
-        let mut meters = self.gossip_limiter.lock().unwrap_or_else(PoisonError::into_inner);
-        let takes = meters.try_acquire(from, wallclock::monotonic());
-        drop(meters);
-        if !takes {
-            let words = format!("node {from} floods this one with gossip, which is dropped");
-            return self.refuse(Counter::GossipFlood, connection.remote_address(), &words);
-        }
-        self.counters
-            .add_many(Counter::GossipDropped, self.gossip.push_newest((from, message)));
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use quinn::Connection;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::Shared;
 use super::admission::Close;
@@ -11,11 +10,11 @@ use super::frame::WATCHDOG;
 use super::table::Table;
 use super::watchdog::{Message, TICK};
 use crate::id::NodeId;
+use crate::timer::interval;
 
 /// Runs until the mesh stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while shared.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let table = shared.table();
         let effects = shared.watchdog().tick(|peer| table.received(peer));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::TaskTracker;
 
 use super::ca::renewal;
@@ -20,6 +19,7 @@ use crate::liveness::gossip::Gossip;
 use crate::mesh::{self, Mesh, ring};
 use crate::record::batch::Batch;
 use crate::sync::{Effect, Event, TICK};
+use crate::timer::interval;
 use crate::wallclock;
 
 /// Ticks after which remote records are synced to disk.
@@ -71,7 +71,6 @@ impl Engine {
     /// Runs until the peer stops. If this task ends for any other reason, it stops the peer.
     pub(super) async fn run(mut self, mut events: mpsc::Receiver<mesh::Event>, mut commands: mpsc::Receiver<Command>) {
         let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut live = self.gossip.live();
         let stop = self.state.stop.clone();
         let _ended = stop.clone().drop_guard();

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, EnterGuard, Runtime};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 
 use super::shared::state::State;
 use crate::counter::Counter;
 use crate::sync::TICK;
 use crate::task::cancel_on_failure;
+use crate::timer::interval;
 use crate::wallclock;
 
 /// How long the thread outlives its peer, so that the connections close gracefully.
@@ -54,7 +55,6 @@ impl Drop for NetworkRuntime {
 /// Notices when this thread is paused or short of CPU, which makes the failure detector unreliable.
 async fn watch_timers(state: Arc<State>) {
     let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while state.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         if state.health().tick(wallclock::monotonic()) {
             state.counters.add(Counter::TicksLate);

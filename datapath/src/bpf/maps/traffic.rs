@@ -51,7 +51,7 @@ impl Maps {
             .partial_size("FLOWS")
             .filter(|size| *size < self.sizing.flows(0));
         if let Some(size) = initial
-            && self.flows.count(|_| true)? < size as usize / 4
+            && (self.flows.is_sparse(size) || self.flows.count(|_| true)? < size as usize / 4)
         {
             return Ok(());
         }

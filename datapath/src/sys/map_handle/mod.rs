@@ -147,6 +147,16 @@ impl<K: Pod, V: Pod> MapHandle<K, V> {
         Ok(count)
     }
 
+    /// Whether a hash map of this size is far below a quarter full, judging by the last sixteenth of its buckets.
+    pub(crate) fn is_sparse(&self, size: u32) -> bool {
+        let mut cursor = Cursor {
+            position: (size.next_power_of_two() / 16 * 15).to_ne_bytes().to_vec(),
+            is_done: false,
+        };
+        cursor.position.resize(size_of::<K>().max(4), 0);
+        self.read_batch(&mut cursor, 4).is_ok() && cursor.is_done
+    }
+
     /// Reads about `most` further entries. A short or empty result does not mean the end; check the cursor.
     pub(crate) fn read_next(&self, cursor: &mut Cursor, most: usize) -> Result<Vec<(K, V)>, Error> {
         let result = if self.has_batches {

@@ -79,7 +79,7 @@ impl Recorder {
             if hour != now() / HOUR && reconcile.with_datapath(Datapath::record_again).await.is_ok() {
                 hour = now() / HOUR;
             }
-            tokio::time::sleep(INTERVAL).await;
+            membership::timer::sleep(INTERVAL).await;
         }
     }
 

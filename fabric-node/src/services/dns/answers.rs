@@ -74,7 +74,7 @@ impl<'a> Lookup<'a> {
 pub(crate) async fn expire(answers: Arc<DnsAnswers>) {
     let mut last = Instant::now();
     loop {
-        tokio::time::sleep(PRESSURE_INTERVAL).await;
+        membership::timer::sleep(PRESSURE_INTERVAL).await;
         if last.elapsed() > EXPIRY_INTERVAL || answers.is_crowded() {
             last = Instant::now();
             if let Err(error) = blocking(|| answers.expire(Duration::ZERO)) {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle, spawn_chitchat};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use self::backoff::Backoff;
@@ -32,6 +32,7 @@ use crate::counter::{Counter, Counters};
 use crate::id::{ClusterId, NodeId};
 use crate::mesh::queue::Queue;
 use crate::store::data_dir::DataDir;
+use crate::timer::interval;
 use crate::wallclock;
 
 /// How often to gossip with members that are not live, so that long partitions heal.
@@ -227,7 +228,6 @@ impl Task {
         let mut changes = chitchat.lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(handle.termination_watcher());
         let mut ticks = interval(POKE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 end = &mut ended => return end.map_or_else(|error| error.to_string(), |()| "it was stopped".to_owned()),

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::seq::SliceRandom as _;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::{authority, enrollment};
 use crate::consensus::config_change::AnchorEntry;
@@ -24,6 +23,7 @@ use crate::service::Member;
 use crate::service::cluster::{own_record, reconfigure};
 use crate::service::rpc::{self, Request};
 use crate::service::shared::state::{Identity, State};
+use crate::timer::interval;
 use crate::wallclock;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -36,7 +36,6 @@ const LISTENERS_MAX: usize = 12;
 /// Runs until the peer stops.
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut plan = RenewalSchedule::default();
     loop {
         ticks.tick().await;

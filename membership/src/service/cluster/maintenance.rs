@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::{handover, reconfigure};
 use crate::consensus::config_change::{ConfigAction, DEFAULT_ANCHORS};
@@ -20,6 +20,7 @@ use crate::service::records::writing;
 use crate::service::recovery::damaged_store;
 use crate::service::shared::roster::change_fact;
 use crate::service::shared::state::State;
+use crate::timer::interval;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between attempts to add an anchor.
@@ -46,7 +47,6 @@ struct Maintenance {
 /// Runs until the peer stops.
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut maintenance = Maintenance::default();
     loop {
         ticks.tick().await;

@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
-
 use crate::id::NodeId;
 use crate::liveness::clock_skew::{ClockSample, Skew};
 use crate::mesh::{Mesh, WeakMesh};
@@ -15,6 +13,7 @@ use crate::replica::Change;
 use crate::service::WriteError;
 use crate::service::rpc::{self, Request};
 use crate::service::shared::state::State;
+use crate::timer::interval;
 use crate::wallclock;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -27,7 +26,6 @@ const FUTURE_STAMP_MAX: Duration = Duration::from_secs(15);
 /// Runs until the peer stops.
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let (Some(state), Some(mesh)) = (state.upgrade(), mesh.upgrade()) else {
@@ -42,6 +40,9 @@ pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
 }
 
 async fn query_peer(state: &Arc<State>, mesh: &Mesh) {
+    if state.clocks().is_waiting(wallclock::since_boot()) {
+        return;
+    }
     let connected: Vec<NodeId> = mesh.peers().into_keys().collect();
     let due = state
         .clocks()

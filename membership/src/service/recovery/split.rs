@@ -28,7 +28,7 @@ pub(super) fn remember(state: &State, lost: &BTreeSet<NodeId>) -> Result<(), Dat
 
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        crate::timer::sleep(INTERVAL).await;
         let (Some(state), Some(mesh)) = (state.upgrade(), mesh.upgrade()) else {
             return;
         };

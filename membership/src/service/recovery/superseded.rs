@@ -24,7 +24,7 @@ const PROBES_PER_ROUND: usize = 3;
 pub(crate) async fn run(state: Weak<State>, mesh: WeakMesh) {
     let mut refusals = 0;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        crate::timer::sleep(INTERVAL).await;
         let (Some(state), Some(mesh)) = (state.upgrade(), mesh.upgrade()) else {
             return;
         };
