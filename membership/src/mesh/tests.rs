@@ -1,6 +1,7 @@
 //! Tests that connections are rechecked when the trusted roots or the cluster version change, and that stale ones are
 //! replaced.
 
+use super::table::Dialled;
 use super::*;
 use crate::pki::{Authority, LEAF_LIFETIME};
 
