@@ -20,7 +20,8 @@ const DELETE: &str = "table inet fabric\ndelete table inet fabric\n";
 ///
 /// Both ends of the veth are in one namespace, so the kernel does not clear packet marks between them. Tunnel packets
 /// from the domain could inject frames into other domains. An invalid reply to a node port's client is not
-/// translated back, and the host would answer it with a reset that ends the connection.
+/// translated back, and the host would answer it with a reset that ends the connection. A workload's packet to a node port
+/// returns through the same interface, which makes the kernel send redirects that nobody can follow.
 ///
 /// Policies take the port's own addresses for the host's processes, so no other program may give them to a forwarded
 /// connection. A connection's first source translation is final, so Fabric's has the earliest priority that NAT allows.
@@ -95,7 +96,14 @@ table inet fabric {{
         masquerade
     }}
     chain from_domain {{ type filter hook prerouting priority -300; iifname {port} meta mark set 0; }}
-    chain to_domain {{ type filter hook postrouting priority 300; oifname {port} meta mark set 0; {disguised} }}
+    chain to_domain {{
+        type filter hook postrouting priority 300
+        oifname != {port} accept
+        meta mark set 0
+        icmp type redirect counter drop comment "redirect"
+        icmpv6 type nd-redirect counter drop comment "redirect"
+        {disguised}
+    }}
     chain input {{
         type filter hook input priority 0
         iifname {port} udp dport {{ {vxlan}, {geneve} }} counter drop comment "tunnel packet from the domain"

@@ -8,12 +8,12 @@ use anyhow::{Result, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::lab::Lab;
 use fabric_tests::netns::{command, inside, output, run};
-use fabric_tests::sandbox::contains;
+use fabric_tests::sandbox::{contains, lacks};
 use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, Object, Tenant, back, lan, object, router};
 use fabric_tests::vm::Vm;
 
-use super::FAR;
+use super::{CLIENT, FAR};
 
 const PORTS: [Nic; 2] = [Nic::lan("host-1", 101), Nic::lan("host-2", 102)];
 const VIP: Nic = Nic::back("web", 200);
@@ -29,6 +29,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
             "a_silent_client_of_a_node_port_is_reset_with_its_backend",
             silent_clients,
         ),
+        step("a_node_port_sends_no_redirects", no_redirects),
         step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
         step("only_the_hosts_own_connections_have_the_ports_address", foreign_rules),
         step("a_host_port_connects_nothing_but_its_host", isolation),
@@ -94,7 +95,11 @@ impl<'a> Site<'a> {
     }
 
     fn balance(&self, backends: [IpAddr; 2]) -> Result<()> {
-        let ([ipv4, ipv6], [backend4, backend6]) = (VIP.addresses(), backends);
+        self.balance_at(VIP, backends)
+    }
+
+    fn balance_at(&self, frontend: Nic, backends: [IpAddr; 2]) -> Result<()> {
+        let ([ipv4, ipv6], [backend4, backend6]) = (frontend.addresses(), backends);
         let spec = format!(
             "addresses: [{ipv4}, '{ipv6}'], ports: [{{port: 80, targetPort: {PORT}, nodePort: 30080}}],
              backends: {{addresses: [{backend4}, '{backend6}']}}"
@@ -168,6 +173,25 @@ fn node_ports(lab: &Lab) -> Result<()> {
     let refusal = site.tenant.apply(&[object("LoadBalancer", "x", other)]);
     contains(&format!("{refusal:?}"), &["node port 30080 belongs to"])?;
     site.remove()
+}
+
+/// The kernel redirects only between its neighbours, so the client and the frontend are in the host port's network.
+fn no_redirects(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "redirects")?;
+    site.balance_at(Nic::lan("web", 200), FAR.addresses())?;
+    site.tenant.apply(&[CLIENT.endpoint("")])?;
+    let client = Vm::start(site.tenant, CLIENT, "fab2")?;
+    let _listener = inside(&site.netns("vm"), || Ok(TcpListener::bind(("::", PORT))?))?;
+    for node in PORTS[0].addresses() {
+        let connect = || Ok(TcpStream::connect_timeout(&(node, 30080).into(), TIMEOUT)?);
+        eventually("the node port opens", || inside(&client.netns.name, connect))?;
+    }
+    let counters = [
+        output(&site.netns("fab1"), "nstat -as Icmp6OutRedirects")?,
+        output(&client.netns.name, "nstat -as IcmpInRedirects")?,
+    ];
+    site.remove()?;
+    lacks(&counters.concat(), &["Redirects"])
 }
 
 /// The resets must pass the host's conntrack, which checks sequence numbers.
