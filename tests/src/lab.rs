@@ -180,6 +180,12 @@ impl Lab {
         run(self.script().args(["start", host, "--bin"]).arg(tested_binaries()?)).map(drop)
     }
 
+    /// Restarts a daemon with these environment variables.
+    pub fn restart_with(&self, host: &str, variables: &[(&str, &str)]) -> Result<()> {
+        self.sh(&["stop", host])?;
+        run(self.script().args(["start", host]).envs(variables.iter().copied())).map(drop)
+    }
+
     /// Restarts a daemon with its wire version limited to `newest`.
     pub fn limit_version(&self, host: &str, newest: u16) -> Result<()> {
         let path = self.host_folder(host).join("config.toml");

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::plan::{Configuration, KEEPALIVE, PeerState, PeerUpdate, Update};
 use crate::error::Error;
-use crate::sys::netlink::connect_failed;
+use crate::sys::netlink::{connect_failed, spawn_connection};
 
 /// A connection in the namespace of the devices. Dropping it closes it.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Kernel {
         let (connection, handle, _) = nl_wireguard::new_connection().map_err(connect_failed)?;
         Ok(Self {
             handle,
-            connection: tokio::spawn(connection),
+            connection: spawn_connection(connection),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Reads links, addresses, routes and neighbours over rtnetlink.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::net::IpAddr;
 
 use aya::programs::TcAttachType;
@@ -15,7 +16,8 @@ use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteVia};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::{Handle, RouteMessageBuilder};
-use tokio::task::JoinHandle;
+use tokio::runtime::RuntimeFlavor;
+use tokio::task::{JoinHandle, block_in_place};
 
 use super::dump::dump;
 use super::tunnel::{self, Tunnel};
@@ -36,6 +38,18 @@ impl Drop for Netlink {
     fn drop(&mut self) {
         self.connection.abort();
     }
+}
+
+/// The kernel handles a request in the sender's thread, which may wait seconds for the RTNL lock. The runtime's other tasks,
+/// such as DNS and health checks, must continue meanwhile.
+pub(crate) fn spawn_connection(connection: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    if tokio::runtime::Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+        return tokio::spawn(connection);
+    }
+    let mut connection = Box::pin(connection);
+    tokio::spawn(poll_fn(move |context| {
+        block_in_place(|| connection.as_mut().poll(context))
+    }))
 }
 
 /// A network interface.
@@ -135,7 +149,7 @@ impl Netlink {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(connect_failed)?;
         Ok(Self {
             handle,
-            connection: tokio::spawn(connection),
+            connection: spawn_connection(connection),
         })
     }
 

@@ -96,7 +96,8 @@ pub(super) fn check_interface(name: &str) -> Result<(), ApiError> {
             "there is no interface {name} on this host; make it first"
         )));
     }
-    let interfaces = nix::ifaddrs::getifaddrs().map_err(|error| ApiError::internal(format!("interfaces: {error}")))?;
+    let interfaces = crate::blocking::blocking(nix::ifaddrs::getifaddrs)
+        .map_err(|error| ApiError::internal(format!("interfaces: {error}")))?;
     for entry in interfaces.filter(|entry| entry.interface_name == name) {
         if entry.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
             let message = format!("{name} is the loopback interface: name a tap or a veth");

@@ -1,8 +1,11 @@
 //! The resolver, queried with dig.
 
+use std::fs;
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use fabric_tests::deadline::eventually;
-use fabric_tests::lab::Lab;
+use fabric_tests::lab::{Lab, repository};
 use fabric_tests::netns::{command, run};
 use fabric_tests::sandbox::{contains, lacks};
 use fabric_tests::scenario::{Step, step};
@@ -24,6 +27,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step("dns_follows_changes", changes),
         step("dns_leaves_queries_to_other_servers_alone", other_server),
         step("dns_intercepts_only_the_domains_names", interception),
+        step("dns_answers_while_netlink_requests_wait", slow_netlink),
     ]
 }
 
@@ -109,6 +113,32 @@ fn answers(lab: &Lab) -> Result<()> {
     ANSWERS
         .iter()
         .try_for_each(|(query, texts)| dig(&vm, &format!("@10.1.0.1 {query}"), texts))
+}
+
+fn slow_netlink(lab: &Lab) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (library, hold) = (folder.path().join("slow.so"), folder.path().join("hold"));
+    run(Command::new("cc")
+        .args(["-shared", "-fPIC", &format!("-DHOLD={hold:?}"), "-o"])
+        .arg(&library)
+        .arg(repository().join("tests/scenarios/workloads/slow_netlink.c")))?;
+    lab.restart_with(
+        "fab2",
+        &[
+            ("LD_PRELOAD", &library.to_string_lossy()),
+            ("TOKIO_WORKER_THREADS", "1"),
+        ],
+    )?;
+    let (_, vm) = start(lab, "rtnl", "")?;
+    fs::write(&hold, "")?;
+    eventually("a netlink request waits", || {
+        ensure!(fs::metadata(&hold)?.len() > 0);
+        Ok(())
+    })?;
+    let answered = dig(&vm, "@10.1.0.1 server.rtnl.internal", &["IN A 10.1.0.11 "]);
+    fs::remove_file(hold)?;
+    lab.restart_with("fab2", &[])?;
+    answered
 }
 
 fn truncation(lab: &Lab) -> Result<()> {

@@ -351,7 +351,7 @@ async fn publish(
 }
 
 fn interface_names() -> Option<BTreeSet<String>> {
-    let interfaces = nix::net::if_::if_nameindex().ok()?;
+    let interfaces = crate::blocking::blocking(nix::net::if_::if_nameindex).ok()?;
     Some(
         interfaces
             .iter()
