@@ -1,4 +1,4 @@
-# Manifest reference: every kind with every field. Apply it with `fabricctl apply -f deploy/examples/fields.yaml`.
+# Examples of the fields in deploy/guide/reference/kinds.md. Apply them with `fabricctl apply -f deploy/examples/fields.yaml`.
 # Commented-out fields are optional and show a default or an example. Unknown fields are errors.
 #
 # A file holds up to 200,000 documents and 48 MiB, in any order. An apply is atomic per domain up to 256 changes.
@@ -13,7 +13,7 @@ spec:
   # Up to 256 characters.
   description: A tenant
 
-  # Any kind may have an owner, which `apply --owner` sets; see deploy/guide/platforms.md. Needs cluster version 7.
+  # Any kind may have an owner, which `apply --owner` sets; see deploy/guide/platforms.md.
   #owner: terraform
 
   # deny (default) or allow: the verdict for connections that no SecurityPolicy rule decides.
@@ -21,53 +21,50 @@ spec:
 
   # vxlan (RFC 7348) or geneve (RFC 8926). Changing it drops packets until all hosts have applied the change.
   #encapsulation: vxlan
-  # none, preferred or required: WireGuard between hosts; see deploy/guide/encryption.md. Not with geneve. Needs cluster version 7.
+  # none, preferred or required: WireGuard between hosts; see deploy/guide/encryption.md. Not with geneve.
   #encryption: none
-  # The DSCP of the tunnels: inherit, 0 to 63, or a class such as EF. Needs cluster version 8.
+  # The DSCP of the tunnels: inherit, 0 to 63, or a class such as EF.
   #dscp: 0
-  # How long the hosts keep who connected to whom, from 1h to 90d. Needs cluster version 8.
+  # How long the hosts keep who connected to whom, from 1h to 90d.
   #trafficHistory: 14d
   # The keys whose function packages the domain may run.
   #trustedSigners: ["ed25519:ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"]
 
-  # Limits that an admin sets. Each key is optional; `connections` counts per host. Needs cluster version 7.
+  # Limits that an admin sets. Each key is optional; `connections` counts per host.
   #quota: { networks: 20, endpoints: 500, rules: 2000, loadBalancerPorts: 200, floatingIPs: 5, connections: 50000 }
 ---
 kind: Network
 domain: example
 name: front
 spec:
-  # Up to 256 characters. Needs cluster version 3.
+  # Up to 256 characters.
   #description: Web servers
 
-  # 1 to 8. They may overlap those of networks behind another router, or behind none, from cluster version 7 on.
+  # 1 to 8. They may overlap those of networks behind another router, or behind none.
   subnets: [10.0.0.0/24, "fd00::/64"]
 
   # Where the router, DHCP and DNS answer, at most one per subnet. Default: each subnet's first address.
-  # Needs cluster version 7.
   #routerAddresses: [10.0.0.254]
 
   # Up to 64 ranges or prefixes for automatic addresses. A subnet without one uses all its addresses.
-  # Needs cluster version 7.
   #allocationRanges: [10.0.0.128-10.0.0.199]
 
-  # With false, endpoints get only their static addresses, and `subnets` may be []. Needs cluster version 7.
+  # With false, endpoints get only their static addresses, and `subnets` may be [].
   #allocateAddresses: true
 
-  # Those of `subnets` that have no router address, and that no Router joins. Needs cluster version 7.
+  # Those of `subnets` that have no router address, and that no Router joins.
   #unroutedSubnets: []
 
-  # Serves cloud images; see deploy/guide/metadata.md. `address` and `proxy` are optional. Needs cluster version 7.
+  # Serves cloud images; see deploy/guide/metadata.md. `address` and `proxy` are optional.
   #metadata: { enabled: true, address: 198.51.100.254, proxy: "http://192.0.2.10:8775" }
 
   # 1 to 16773119. Default: a free VNI.
   #vni: 4711
 
-  # Machines behind switches; see deploy/guide/evpn.md. Needs `vni` and cluster version 7. `labels` is optional, and so is
-  # `dhcpServers`, which needs version 8.
+  # Machines behind switches; see deploy/guide/evpn.md. Needs `vni`. `labels` and `dhcpServers` are optional.
   #evpn: { vteps: [192.0.2.200/29], accept: [10.0.0.200/29], labels: { zone: metal } }
 
-  # One of the site's VLANs in place of tunnels and a Router; see deploy/guide/vlans.md. Needs cluster version 8. Only `name` is required.
+  # One of the site's VLANs in place of tunnels and a Router; see deploy/guide/vlans.md. Only `name` is required.
   #provider: { name: physnet1, vlan: 120, gateways: [10.0.0.1], labels: { zone: lan } }
 
   # 1280 to 9150. Default: the smallest underlay MTU of all hosts minus 70, or minus 150 in an encrypted domain.
@@ -76,15 +73,13 @@ spec:
   # drop or flood. Applies to frames for unknown MAC addresses, and to ARP and ND requests for unknown IP addresses.
   #unknownUnicast: drop
 
-  # The rest needs cluster version 4; see deploy/guide/workloads.md.
-  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys are optional. The further keys `defaultRoute`,
-  # `routes`, `subnets` and `slaac` need cluster version 7.
+  # DHCPv4, DHCPv6 and router advertisements. Off without it. All keys are optional; deploy/guide/workloads.md has more.
   #dhcp: { enabled: true, dnsServers: [10.0.0.53], ntpServers: [10.0.0.123], nextServer: 10.0.0.69, bootFile: pxelinux.0 }
 
   # A resolver at each subnet's router address. Off without it. Up to 4 forwarders and 256 records.
-  # With `forward: allowed`, only the dnsNames of an endpoint's rules are looked up; that needs cluster version 8.
+  # With `forward: allowed`, only the dnsNames of an endpoint's rules are looked up.
   #dns: { enabled: true, forwarders: [192.0.2.53], records: [{ name: www, type: CNAME, value: web-1, ttl: 30 }] }
-  # Answers the domain's names in queries to other DNS servers too. Needs cluster version 8.
+  # Answers the domain's names in queries to other DNS servers too.
   #interceptDns: false
 
   # Broadcast and multicast packets that each endpoint may send per second, 1 to 1000000.
@@ -94,7 +89,7 @@ kind: Endpoint
 domain: example
 name: web-1
 spec:
-  # Up to 256 characters. Needs cluster version 3.
+  # Up to 256 characters.
   #description: The shop
 
   network: front
@@ -108,35 +103,34 @@ spec:
   # Nodes on which it may be attached. Default: all.
   #allowedHosts: [host-1, host-2]
 
-  # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md. Needs cluster version 7.
+  # Attaches it whenever the interface exists on that node; see deploy/guide/platforms.md.
   # With `host: true` in place of the other two, it is that node's host port.
-  # With `interface` alone, which needs version 8, it is attached on whichever allowed host has the interface.
+  # With `interface` alone, it is attached on whichever allowed host has the interface.
   #binding: { node: host-1, interface: tap0, standbyNode: host-2 }
 
-  # Makes it a subport, reached by tag through another endpoint's interface; see deploy/guide/vlans.md. Needs cluster version 8.
+  # Makes it a subport, reached by tag through another endpoint's interface; see deploy/guide/vlans.md.
   #trunk: { parent: fw-1, vlan: 20 }
 
-  # For the network's metadata service. Each key is optional. Needs cluster version 7.
+  # For the network's metadata service. Each key is optional.
   #metadata: { sshKeys: ["ssh-ed25519 AAAAC3Nza ann@laptop"], userData: "#cloud-config\n", proxyHeaders: { X-Instance-ID: i-1 } }
 
   # Up to 32, for selectors.
   #labels: { app: web }
 
   # Up to 64 additional source addresses and prefixes, for routers and appliances.
-  # From cluster version 4 on, several endpoints may list the same one.
+  # Several endpoints may list the same one.
   #allowedAddresses: [10.0.0.100, 192.168.0.0/16]
 
-  # The rest needs cluster version 4.
   # Up to 64 additional MAC addresses, for nested guests or VRRP. Several endpoints may list the same one.
   #allowedMacs: ["00:00:5e:00:01:33"]
 
   # With false it may use any MAC and IP address that no other endpoint has, as a bridge to physical machines does.
   #portSecurity: true
 
-  # Up to 32 further DNS names, which several endpoints may share. Needs cluster version 7.
+  # Up to 32 further DNS names, which several endpoints may share.
   #aliases: [www]
 
-  # The name for DHCP and reverse lookups, and its own DHCP settings; see deploy/guide/workloads.md. Both need cluster version 8.
+  # The name for DHCP and reverse lookups, and its own DHCP settings; see deploy/guide/workloads.md.
   #hostname: web.example.org
   #dhcp: { dnsServers: [10.0.0.53], nextServer: 10.0.0.69, options: [{ code: 67, text: ipxe.efi }] }
 
@@ -154,7 +148,7 @@ kind: Router
 domain: example
 name: core
 spec:
-  # Up to 256 characters. Needs cluster version 3.
+  # Up to 256 characters.
   #description: Joins both tiers
 
   # 1 to 64; a network has at most one router.
@@ -169,7 +163,6 @@ spec:
     - prefix: 10.0.0.0/8
       blackhole: true
 ---
-# Needs cluster version 8.
 kind: AddressSet
 domain: example
 name: offices
@@ -185,13 +178,12 @@ kind: SecurityPolicy
 domain: example
 name: web
 spec:
-  # Needs cluster version 7.
   #description: Protects the web servers
 
   # 0 to 65535. Policies are evaluated by descending priority, then by name.
   #priority: 1000
 
-  # With true, only an admin may change it, and it is evaluated before all unprotected policies. Needs cluster version 7.
+  # With true, only an admin may change it, and it is evaluated before all unprotected policies.
   #protected: false
 
   # Selects the endpoints that match all of these terms. {} selects every endpoint.
@@ -203,12 +195,12 @@ spec:
 
   # Up to 256 rules in total; the first match decides. If no rule matches, the next policy applies, then defaultPolicy.
   ingress:
-      # allow, deny, reject (deny with a TCP reset or ICMP error; needs cluster version 7) or audit (count and continue).
+      # allow, deny, reject (deny with a TCP reset or ICMP error) or audit (count and continue).
     - action: allow
       # An endpoint selector, up to 64 cidrs, or up to 16 addressSets. Default: any source. `cidrs: []` matches nothing.
       from:
         cidrs: [10.0.0.0/8]
-        # Up to 64 smaller prefixes within the cidrs that the rule does not match. Needs cluster version 7.
+        # Up to 64 smaller prefixes within the cidrs that the rule does not match.
         #except: [10.9.0.0/16]
       # any, tcp, udp, sctp, icmp, icmpv6 or a number.
       protocol: tcp
@@ -228,7 +220,7 @@ spec:
       to:
         selector:
           matchLabels: { app: db }
-    # These need cluster version 8. Only egress rules that allow or audit may have dnsNames, up to 256.
+    # Only egress rules that allow or audit may have dnsNames, up to 256.
     #- { action: allow, to: { addressSets: [offices] } }
     #- { action: allow, to: { dnsNames: [api.example.org, "*.example.net"] } }
 
@@ -244,16 +236,16 @@ spec:
   # Up to 8, in order of preference.
   nodes: [fab1, fab2]
   interface: ext0
-  # The VLAN on that interface. Needs cluster version 8.
+  # The VLAN on that interface.
   #vlan: 30
   nextHops: [203.0.113.1]
-  # Up to 64 destinations behind other routers on that segment. Needs cluster version 8.
+  # Up to 64 destinations behind other routers on that segment.
   #routes: [{ prefix: 172.16.0.0/24, via: 203.0.113.2 }]
-  # `bgp: {}` replaces interface and nextHops, and makes all nodes active; see deploy/guide/bgp.md. Needs cluster version 7.
+  # `bgp: {}` replaces interface and nextHops, and makes all nodes active; see deploy/guide/bgp.md.
   snatAddresses: [203.0.113.10]
   # For floating IPs and external load balancers.
   addressPool: [203.0.113.16/28]
-  # Up to 512 single addresses that extend the pool. Needs cluster version 7.
+  # Up to 512 single addresses that extend the pool.
   #poolAddresses: [203.0.113.77]
   #portBlockSize: 128
   # By default an endpoint may take as many blocks as it leaves free.
@@ -279,7 +271,7 @@ name: virtual
 spec:
   gateway: out
   address: 203.0.113.19
-  # In place of endpoint: follows the endpoint that holds this address. Needs cluster version 7.
+  # In place of endpoint: follows the endpoint that holds this address.
   #innerAddress: 10.0.0.100
 
 ---
@@ -290,15 +282,15 @@ spec:
   #description: The shop
   # Up to 8 free addresses of a subnet or of a gateway's pool.
   addresses: [10.0.0.200, 203.0.113.18]
-  # Up to 8 addresses outside the domain's subnets, of which only these ports are taken. Needs `network` and cluster version 8.
+  # Up to 8 addresses outside the domain's subnets, of which only these ports are taken. Needs `network`.
   #intercept: [192.0.2.53]
-  # The clients that may connect. Needs cluster version 8, as do `extends`, `affinityTimeout`, `external`, `weight` and `topologyKeys`.
+  # The clients that may connect.
   #sourceRanges: [10.0.0.0/24, 198.51.100.0/24]
   # In place of `addresses`: another load balancer, to which this one adds its backends.
   #extends: shop
-  # The network of the internal addresses, if subnets overlap there. Needs cluster version 7.
+  # The network of the internal addresses, if subnets overlap there.
   #network: front
-  # A port may also have a `nodePort`, which hosts with a host port accept. That needs cluster version 7.
+  # A port may also have a `nodePort`, which hosts with a host port accept.
   ports:
     - { protocol: tcp, port: 80, targetPort: 8080 }
   backends:
@@ -311,14 +303,13 @@ spec:
     #weight: 1
     # Labels of host ports, by which clients prefer near backends.
     #topologyKeys: [zone]
-    # Clients of internal addresses reach only the backends on their own host. Needs cluster version 7.
+    # Clients of internal addresses reach only the backends on their own host.
     #sameHost: true
-  # How hosts with a host port serve it; see deploy/guide/load-balancers.md. Needs cluster version 8.
+  # How hosts with a host port serve it; see deploy/guide/load-balancers.md.
   #nodes: { local: true, healthPort: 30081 }
   # none or clientAddress.
   #affinity: none
   #affinityTimeout: 3h
-  # `timeout`, `rise`, `fall` and the type udp need cluster version 8.
   #healthCheck: { type: http, port: 8080, path: /healthz, interval: 1s, timeout: 500ms, rise: 1, fall: 2 }
 
 ---
@@ -328,7 +319,7 @@ domain: example
 name: web
 spec:
   #description: Limits for web servers
-  # With true, only an admin may change it and what it uses, and it comes before all unprotected chains. Needs cluster version 7.
+  # With true, only an admin may change it and what it uses, and it comes before all unprotected chains.
   #protected: false
   appliesTo:
     matchLabels: { app: web }

@@ -63,6 +63,11 @@ run_ruff() {
     "$ruff" check --no-cache && "$ruff" format --no-cache --check
 }
 
+# The stages ansible-lint and neutron-driver check the types of their own code.
+run_mypy() {
+    "${XDG_CACHE_HOME:-$HOME/.cache}/fabric/python/bin/mypy" --strict --cache-dir /dev/null tests/reference.py
+}
+
 run_workflow() {
     local PATH=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/actionlint/bin:$PATH
     if command -v actionlint >/dev/null; then

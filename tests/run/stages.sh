@@ -3,9 +3,9 @@
 # shellcheck disable=SC2154 # tier, logs, filter and kernel_flags are set by run.sh
 
 # Clippy is a lint too, but reports last.
-readonly -a LINTS=(format shellcheck ruff structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
+readonly -a LINTS=(format shellcheck ruff mypy structure dependencies advisories ansible-lint eslint promtool neutron-driver workflow)
 # Those that need the most CPU time come first, so that in the background they end before the scenarios begin.
-readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide)
+readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide reference)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
     kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo segment/{demo,soak}
     fleet sites incus fuzz)
@@ -61,6 +61,7 @@ run_fleet() { FABRIC_PEERS=2000 run_suite membership/lib mesh::watchdog; }
 run_sites() { tests/sites/run.sh; }
 run_incus() { tests/incus/run.sh; }
 run_guide() { tests/guide.sh; }
+run_reference() { tests/reference.py; }
 run_console() { tests/console.sh; }
 run_soak() { PYTHONPATH=tests python3 -B -m soak; }
 run_openapi() { tests/openapi/run.sh; }
