@@ -36,7 +36,8 @@ usage: setup.sh [--for GROUP]…
            in ~/.cache/fabric/compute, Nova, Glance and Placement
   kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
            Kubernetes, Helm, CoreDNS and the CNI plugins from conda-forge. Needs micromamba on the path
-  package  for deploy/package.sh: cargo-deb
+  package  for deploy/package.sh: cargo-deb, rpm
+  arm64    for deploy/package.sh --arch arm64: the cross compiler, QEMU; in ~/.cache/fabric/arm64, Rust's standard library
   image    for deploy/package.sh --image: the programs that the image contains
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
@@ -68,7 +69,8 @@ readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core bind
 readonly -a NOVA=(python3-libvirt qemu-utils rabbitmq-server socat dropbear-bin)
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a IMAGE=(busybox-static iptables containernetworking-plugins netbase)
-readonly -a PACKAGE=(dpkg-dev)
+readonly -a PACKAGE=(dpkg-dev rpm)
+readonly -a ARM64=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-system-arm qemu-user)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a DEBIAN_GUESTS=(qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
 readonly -a LONG=(ansible-core lintian "${DEBIAN_GUESTS[@]}")
@@ -164,6 +166,11 @@ install_cargo_deb() {
     quietly "$log" retry 3 cargo install cargo-deb --version "$CARGO_DEB" --locked --debug || die "cargo-deb cannot be built"
 }
 
+install_arm64_std() {
+    quietly "$log" unpack_arm64 rust "libstd-rust-web-dev=$(dpkg-query -W -f '${Version}' rustc-web)" ||
+        die "the arm64 library for this version of rustc-web cannot be downloaded; upgrade rustc-web, and run this again"
+}
+
 # install_python NAME REQUIREMENTS WHAT: a virtual environment in the cache.
 install_python() {
     local venv=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/$1 requirements=$2
@@ -248,12 +255,12 @@ main() {
             --for)
                 need_value "$@"
                 case $2 in
-                    lab | vm | bgp | segment | runtimes | kubernetes | package | image | ansible | bench) groups[$2]=1 ;;
+                    lab | vm | bgp | segment | runtimes | kubernetes | package | arm64 | image | ansible | bench) groups[$2]=1 ;;
                     libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     nova) groups+=([nova]=1 [openstack]=1 [libvirt]=1 [vm]=1) ;;
                     tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
-                    *) usage_error "--for takes lab, vm, bgp, segment, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, image, ansible, tests, long or bench" ;;
+                    *) usage_error "--for takes lab, vm, bgp, segment, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, arm64, image, ansible, tests, long or bench" ;;
                 esac
                 shift 2
                 ;;
@@ -311,6 +318,7 @@ main() {
     [[ -z ${groups[openstack]:-} ]] || packages+=("${OPENSTACK[@]}")
     [[ -z ${groups[bench]:-} ]] || packages+=("${BENCH[@]}")
     [[ -z ${groups[package]:-} ]] || packages+=("${PACKAGE[@]}")
+    [[ -z ${groups[arm64]:-} ]] || packages+=("${ARM64[@]}")
     [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
     [[ -z ${groups[long]:-} ]] || packages+=("${LONG[@]}")
     install_packages "${packages[@]}"
@@ -318,6 +326,7 @@ main() {
     install_bpf_linker
     link_debian_rustc
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
+    [[ -z ${groups[arm64]:-} ]] || install_arm64_std
     [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
     [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Octavia, Keystone and Tempest"
     [[ -z ${groups[nova]:-} ]] || install_nova
