@@ -23,6 +23,7 @@ from traffic import PAYLOAD, PORT, Connection, exchange, exchange_datagrams, rep
 import lab
 from lab import eventually
 
+TCP_REPAIR = 19
 DEFAULTS = "0.0.0.0/0", "::/0"
 NEXT_HOP = r"via fe80::ff:fe00:[12] dev (up[01])"
 SPECIFIC = f"{REMOTE[0]}/32", f"{REMOTE[1]}/128"
@@ -74,6 +75,16 @@ class Gateway(Case):
             with path.connect(socket.SOCK_DGRAM) as sock:
                 sock.send(PAYLOAD)
             eventually(lambda before=before: dropped() > before)
+
+    def test_one_segment_of_an_unknown_connection_leads_to_a_reset(self):
+        for family, address in zip([socket.AF_INET, socket.AF_INET6], BALANCER, strict=True):
+            with lab.inside("remote"), socket.socket(family) as client:
+                # In repair mode a socket connects without a handshake. It sends one ACK when it leaves that mode.
+                client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+                client.connect((address, PORT))
+                client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
+                client.settimeout(lab.DEADLINE)
+                self.assertRaises(ConnectionResetError, client.recv, 1)
 
     def test_unused_pool_address_is_dropped(self):
         self.assert_dropped("no_translation", "remote", ["203.0.113.30", "2001:db8:e:1::30"])

@@ -38,11 +38,11 @@ layouts! {
     /// Value of `STATION_CHOICES`, keyed by a connection's inbound tuple: the FDB entry of the endpoint whose packets
     /// the gateway node saw last.
     StationChoice {
-        /// All zero after a search that found no backend.
+        /// VNI 0 if the backend is lost. After a failed search, the MAC address identifies the segment that caused it.
         station: StationKey,
         /// The time of the last packet or failed search, in milliseconds of the coarse monotonic clock.
         seen: u32,
-        /// Failed searches. From [`SEARCH_FAILURES`] on, the connection is reset.
+        /// Failed searches. From [`SEARCH_FAILURES`] on, a repetition of that segment is answered with a RST.
         failures: u32,
         /// 1 once the backend has closed the connection or the client was reset.
         closed: u32,

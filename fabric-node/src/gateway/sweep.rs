@@ -35,7 +35,12 @@ async fn record_changes(tables: &NatTables, changes: watch::Sender<Option<Instan
     loop {
         timer::sleep(TICK).await;
         let is_due = if tables.has_edges() {
-            blocking(|| tables.tick())
+            blocking(|| {
+                if let Err(error) = tables.tickle_waiting_clients() {
+                    tracing::warn!(%error, "cannot reset the clients of lost backends");
+                }
+                tables.tick()
+            })
         } else {
             tables.tick()
         };

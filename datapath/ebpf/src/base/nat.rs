@@ -52,6 +52,8 @@ pub struct Nat {
     /// The numbers of this TCP segment, and its options.
     pub mark: TcpMark,
     pub options: [u8; 64],
+    /// The acknowledgement number of a TCP segment from outside that has no translation.
+    pub acknowledged: [u8; 4],
 }
 
 /// A key of `SOURCE_RANGES`, whose end is one of `SERVICE_BACKENDS`.

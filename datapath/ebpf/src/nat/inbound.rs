@@ -10,6 +10,7 @@ use datapath_common::nat::{
 };
 use datapath_common::{Address, FLOW_ROUTED, HERE, ROUTE_GATEWAY, Reason, Segment};
 
+use super::search::Backend;
 use super::transit::{self, external, is_node};
 use super::{balance, bgp, dnat, on_link, outbound, ports, search};
 use crate::base::headers::{Ethernet, protocol};
@@ -72,6 +73,9 @@ pub fn classify(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
     walk.nat.inbound = true;
     let found = sanity::check(walk, false).and_then(|()| dnat::lookup(packet, walk));
     if !for_host {
+        if !walk.nat.stateful {
+            search::read_acknowledgement(packet, walk);
+        }
         return found;
     }
     walk.nat.inbound = walk.nat.stateful && transit::enter(walk, walk.nat.entry.domain, walk.nat.entry.vni).is_some();
@@ -226,15 +230,25 @@ fn to_open_connection(walk: &mut Walk, segment: &Segment) -> Result<(), Reason> 
         FRAME_FORWARDED => return Err(Reason::NoTranslation),
         _ => return search::give_back(walk),
     }
-    if search::to_known_backend(walk)?
-        || balance::service(walk).is_some_and(|service| balance::choose_sticky(walk, service).is_ok())
+    let backend = search::to_known_backend(walk);
+    if backend == Backend::Learned
+        || backend == Backend::Unknown
+            && balance::service(walk).is_some_and(|service| balance::choose_sticky(walk, service).is_ok())
             && locate(walk, segment).is_ok()
             && walk.flow.endpoint == 0
     {
         return Ok(());
     }
     walk.answer = ANSWER_NONE;
-    search::ask(walk, 0)
+    if backend != Backend::Lost {
+        let asked = search::ask(walk, 0);
+        // The suspicion suffices if no host can be asked, as when the clients of a lost host exceed the rate limit.
+        if asked.is_ok() || backend == Backend::Unknown {
+            return asked;
+        }
+    }
+    search::reset_client(walk);
+    Err(Reason::StaleConnection)
 }
 
 /// Routes the packet to its inner destination.

@@ -2,6 +2,11 @@
 //!
 //! It learns the station from the connection's outbound packets. Without that, a TCP segment for a load balancer visits the
 //! domain's hosts in turn: each returns it unless it knows the connection. If none does, the client is reset.
+//!
+//! A record of a lost connection is no reason for a reset, because a new connection may have taken its tuple through another
+//! node. A search must also have failed for a segment with the same acknowledgement number.
+
+use core::mem::offset_of;
 
 use datapath_common::connection::{FIN, RST, SYN, elapsed};
 use datapath_common::gateway::{
@@ -12,10 +17,11 @@ use datapath_common::{HERE, LIMIT_SEARCH, Reason};
 
 use super::{stale, transit};
 use crate::base::entry;
-use crate::base::headers::protocol;
-use crate::base::maps::STATION_CHOICES;
+use crate::base::headers::{Tcp, protocol};
+use crate::base::maps::{FAILED_SEARCHES, STATION_CHOICES};
 use crate::base::nat::reverse_into;
 use crate::base::owner::{self, mac_bytes, mac_words, station};
+use crate::base::packet::Packet;
 use crate::base::walk::{ANSWER_RESET, IP_LATER, Walk};
 use crate::base::words::{copy, equal};
 use crate::conntrack::{connection, limit};
@@ -77,16 +83,54 @@ pub fn forget_backend(walk: &Walk) {
     }
 }
 
-/// Sends a TCP segment for a load balancer to the learned backend, and returns whether there is one.
+/// Sets `Nat::acknowledged`.
 #[inline(never)]
-pub fn to_known_backend(walk: &mut Walk) -> Result<bool, Reason> {
+pub fn read_acknowledgement(packet: &Packet, walk: &mut Walk) {
+    let offset = walk.ip.upper + offset_of!(Tcp, acknowledgement) as u32;
+    // It fails only for other protocols.
+    let _ = packet.load(offset, 4, &mut walk.nat.acknowledged);
+}
+
+/// What a failed search stores in place of a MAC address. It is never zero, as that of user space's records is.
+#[inline(always)]
+fn segment_id(walk: &Walk) -> [u8; 6] {
+    let [a, b, c, d] = walk.nat.acknowledged;
+    [a, b, c, d, 1, 0]
+}
+
+/// What a gateway node knows about the backend of a TCP connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Backend {
+    /// The segment is sent to it.
+    Learned,
+    Unknown,
+    /// One more search must fail.
+    Suspected,
+    Lost,
+}
+
+/// Sends a TCP segment for a load balancer to the learned backend, if there is one.
+#[inline(never)]
+pub fn to_known_backend(walk: &mut Walk) -> Backend {
     let Some(choice) = entry::station_choice(&walk.nat.subject) else {
-        return Ok(false);
+        return Backend::Unknown;
     };
     if choice.failures < SEARCH_FAILURES || walk.milliseconds().wrapping_sub(choice.seen) >= LOST_TIME {
         // A frame that returns from there starts the search at position 0.
-        return Ok(to_learned(walk, choice, u32::MAX));
+        match to_learned(walk, choice, u32::MAX) {
+            true => Backend::Learned,
+            false => Backend::Unknown,
+        }
+    } else if owner::same(mac_words(&choice.station.mac), mac_words(&segment_id(walk))) {
+        Backend::Lost
+    } else {
+        Backend::Suspected
     }
+}
+
+/// Answers the segment with a RST.
+#[inline(never)]
+pub fn reset_client(walk: &mut Walk) {
     if stale::is_midstream(walk) {
         walk.answer = ANSWER_RESET;
     }
@@ -94,7 +138,6 @@ pub fn to_known_backend(walk: &mut Walk) -> Result<bool, Reason> {
         // SAFETY: one word of the kernel's entry. If it has been recycled, another client is not tickled.
         unsafe { (*choice).closed = 1 };
     }
-    Err(Reason::StaleConnection)
 }
 
 #[inline(always)]
@@ -122,15 +165,20 @@ pub fn ask(walk: &mut Walk, position: u32) -> Result<(), Reason> {
     if let Some(peer) = entry::search_host(&walk.nat.table_key) {
         return transit::tunnel(walk, *peer, TRANSIT_IN, (FRAME_SEARCH, position));
     }
-    let (now, choice) = (walk.milliseconds(), &mut walk.nat.station_choice);
+    if walk.ip.tcp & RST != 0 {
+        let _ = STATION_CHOICES.remove(&walk.nat.subject);
+        return Err(Reason::StaleConnection);
+    }
+    let (now, segment, choice) = (walk.milliseconds(), segment_id(walk), &mut walk.nat.station_choice);
     copy(choice, &StationChoice::ZERO);
-    choice.closed = (walk.ip.tcp & RST != 0).into();
+    choice.station.mac = segment;
     (choice.seen, choice.failures) = match entry::station_choice(&walk.nat.subject) {
         Some(last) if last.failures != 0 && now.wrapping_sub(last.seen) < FAILURE_GAP => (last.seen, last.failures),
         Some(last) => (now, last.failures + 1),
         None => (now, 1),
     };
     let _ = STATION_CHOICES.insert(&walk.nat.subject, &*choice, 0);
+    let _ = FAILED_SEARCHES.insert(&walk.nat.subject, &choice.failures, 0);
     Err(Reason::StaleConnection)
 }
 

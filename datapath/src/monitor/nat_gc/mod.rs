@@ -18,13 +18,13 @@ use aya::Ebpf;
 use datapath_common::nat::{
     BlockKey, Choice, PORTS_EXHAUSTED, StationChoice, TRANSLATION_INBOUND, TRANSLATION_REPLY, Translation,
 };
-use datapath_common::{Address, Connection, ConnectionKey};
+use datapath_common::{Address, Connection, ConnectionKey, HERE};
 use tokio::time::Instant;
 
 use self::departed::Departed;
 use self::schedule::Schedule;
 use self::sweep::Sweep;
-use self::targets::Targets;
+use self::targets::{Targets, gateway_of};
 use self::tickle::Tickler;
 use crate::bpf::resizable::ResizableMaps;
 use crate::bpf::service::{PortId, ServiceSender};
@@ -68,6 +68,7 @@ pub struct NatTables {
     connections: [MapHandle<ConnectionKey, Connection>; 3],
     choices: MapHandle<ConnectionKey, Choice>,
     station_choices: MapHandle<ConnectionKey, StationChoice>,
+    failed_searches: MapHandle<ConnectionKey, u32>,
     pressure: MapHandle<BlockKey, u32>,
     hold: MapHandle<BlockKey, u32>,
     tickler: Tickler,
@@ -132,6 +133,7 @@ impl NatTables {
             ],
             choices: maps.handle(ebpf, "CHOICES")?,
             station_choices: maps.handle(ebpf, "STATION_CHOICES")?,
+            failed_searches: maps.handle(ebpf, "FAILED_SEARCHES")?,
             pressure: maps.handle(ebpf, "PORT_PRESSURE")?,
             hold: maps.handle(ebpf, "PORT_HOLD")?,
             tickler: Tickler::open(ebpf, sender)?,
@@ -193,6 +195,30 @@ impl NatTables {
         let has_changed = affects_translations(&older, &newer);
         *lock(&self.history) = [newer, self.edges.current()];
         lock(&self.schedule).tick(has_changed, seconds())
+    }
+
+    /// Makes the outside clients whose backend was not found send again, so that they are reset. They may have backed off
+    /// to many seconds between retransmissions.
+    pub fn tickle_waiting_clients(&self) -> Result<(), Error> {
+        let edges = self.edges.current();
+        if !edges
+            .values()
+            .any(|edge| edge.tables.gateways.values().any(|it| it.nodes.contains(&HERE)))
+        {
+            return Ok(());
+        }
+        for (tuple, _) in self.failed_searches.drain()? {
+            if self
+                .station_choices
+                .get(&tuple)?
+                .is_some_and(|it| it.failures != 0 && it.closed == 0)
+                && let Some(edge) = edges.get(&tuple.domain)
+                && let Some(gateway) = gateway_of(&edge.tables, tuple.destination)
+            {
+                self.tickler.client(gateway.uplink, &tuple)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the translations of expired connections. With `rebalance`, also removes those of migrated endpoints, and

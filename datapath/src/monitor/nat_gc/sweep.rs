@@ -217,7 +217,7 @@ impl<'a> Sweep<'a> {
         TICKLE_TIME.contains(&waited)
     }
 
-    /// Makes this gateway node answer an outside client's next segment with a RST.
+    /// Makes this gateway node reset an outside client after a single failed search.
     fn reset_client(&mut self, tuple: ConnectionKey) -> Result<(), Error> {
         self.leftovers.tickles = true;
         let choice = StationChoice {
@@ -233,16 +233,8 @@ impl<'a> Sweep<'a> {
             return Ok(());
         };
         let waited = milliseconds().wrapping_sub(choice.seen) / 1000;
-        let uplink = || targets[1].uplink(tuple.destination);
-        let tickler = &self.tables.tickler;
-        let tickle = || uplink().map_or(Ok(()), |it| tickler.client(it, &tuple));
         match choice.failures {
             0 if targets.iter().all(|it| it.lack_backend(&tuple, &choice.station)) => self.reset_client(tuple),
-            // The client is waiting, and may not retransmit for a long time.
-            1..=SEARCH_FAILURES if waited < TICKLE_TIME.start => {
-                self.leftovers.outdated = true;
-                tickle()
-            }
             FIRST_TICKLE..LAST_TICKLE if self.is_tickle_due(waited) => {
                 put(
                     &self.tables.station_choices,
@@ -252,7 +244,8 @@ impl<'a> Sweep<'a> {
                         ..choice
                     },
                 )?;
-                tickle()
+                let uplink = targets[1].uplink(tuple.destination);
+                uplink.map_or(Ok(()), |it| self.tables.tickler.client(it, &tuple))
             }
             _ => Ok(()),
         }

@@ -175,21 +175,21 @@ impl Targets {
 
     /// The uplink of an external address.
     pub(super) fn uplink(&self, external: Address) -> Option<u64> {
-        Some(self.gateway(external)?.uplink)
+        Some(gateway_of(&self.tables, external)?.uplink)
     }
 
     pub(super) fn is_gateway_node(&self, external: Address) -> bool {
-        self.gateway(external)
-            .is_some_and(|gateway| gateway.nodes.contains(&HERE))
-    }
-
-    fn gateway(&self, external: Address) -> Option<&Gateway> {
-        self.tables.gateways.get(&self.external(external)?.vni)
+        gateway_of(&self.tables, external).is_some_and(|gateway| gateway.nodes.contains(&HERE))
     }
 
     fn external(&self, external: Address) -> Option<&External> {
         self.tables.externals.get(&routes::key(&ip(external).into()))
     }
+}
+
+pub(super) fn gateway_of(tables: &Tables, external: Address) -> Option<&Gateway> {
+    let external = tables.externals.get(&routes::key(&ip(external).into()))?;
+    tables.gateways.get(&external.vni)
 }
 
 fn remote_addresses(local: &LocalEdge) -> HashSet<ZonedAddress> {

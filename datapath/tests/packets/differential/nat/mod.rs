@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use datapath_common::nat::SEARCH_FAILURES;
-use datapath_common::{LIMIT_CHOICES, LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
+use aya::maps::HashMap;
+use datapath_common::nat::{SEARCH_FAILURES, StationChoice};
+use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_CONNECTIONS, LIMIT_TRANSLATIONS};
 use overlay::model::nat::{Connections, Flow, outcomes};
 
 use self::cluster::Cluster;
@@ -171,6 +172,33 @@ fn gateway_node_forgets_the_previous_connection_of_a_tuple() {
     for sent in flows {
         let received = send(&sent, Shape::Syn).unwrap();
         assert_eq!(send(&sent, Shape::Data), Ok(received));
+    }
+}
+
+/// The SYN may have passed another gateway node, so this one still has its record of the tuple's previous connection.
+#[test]
+fn outdated_record_of_a_lost_backend_resets_no_connection() {
+    let mut cluster = Cluster::load();
+    cluster.reset("nat", true);
+    let (by_the_daemon, by_another_segment) = ([0; 6], [9, 9, 9, 9, 1, 0]);
+    for (port, mac) in (41_000..41_040).zip([by_the_daemon, by_another_segment].into_iter().cycle()) {
+        let sent = to_external_service(port);
+        let received = cluster.send(&sent, Shape::Syn).map(|it| parse(it.party, &it.packet));
+        cluster
+            .send(&received.clone().unwrap().reversed(), Shape::SynAck)
+            .unwrap();
+        cluster.on_all_hosts(|harness| {
+            let mut map = HashMap::<_, ConnectionKey, StationChoice>::try_from(harness.map("STATION_CHOICES")).unwrap();
+            for (key, mut choice) in Vec::from_iter(map.iter().flatten()) {
+                (choice.station.vni, choice.station.mac, choice.failures) = (0, mac, SEARCH_FAILURES + 1);
+                map.insert(key, choice, 0).unwrap();
+            }
+            harness.clear_flows();
+        });
+        assert_eq!(
+            cluster.send(&sent, Shape::Data).map(|it| parse(it.party, &it.packet)),
+            received
+        );
     }
 }
 
