@@ -1,18 +1,21 @@
 //! Builds the eBPF programs of `ebpf/` into `OUT_DIR/fabric`. The functions of `functions/` and the test programs also
 //! go to `OUT_DIR`, as `NAME` if written in Rust and as `NAME.o` if written in C.
 //!
-//! It uses rustup's nightly toolchain if that has `rust-src`, else the one that `deploy/setup.sh` links as
-//! `debian-rustc`. Without rustup it uses plain `cargo`. `RUSTC_BOOTSTRAP` lets a stable toolchain use `-Z build-std`
-//! for this inner build.
+//! Any toolchain with `rust-src` works if `bpf-linker` matches its LLVM. `RUSTC_BOOTSTRAP` lets a stable one use
+//! `-Z build-std` for this inner build. A source archive has the objects in `prebuilt/`, and needs none of these tools.
+//!
+//! `deploy/package.sh` compiles this script with plain `rustc`, so it may use only the standard library.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use anyhow::{Context as _, Result, bail};
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const NIGHTLY: &str = "nightly";
+/// The variable that names a rustup toolchain for the eBPF programs.
+const TOOLCHAIN: &str = "FABRIC_EBPF_TOOLCHAIN";
+/// The toolchain for which `deploy/setup.sh` builds `bpf-linker`.
 const DEBIAN: &str = "debian-rustc";
 /// The binaries of `ebpf/Cargo.toml`.
 const OBJECTS_IN_RUST: [&str; 6] = ["fabric", "minimal", "pass", "count", "drop", "garbage"];
@@ -38,11 +41,12 @@ const TESTS_IN_C: [&str; 4] = [
     "tests/packets/picky",
     "tests/packets/scripted",
 ];
-const SETUP: &str = "run deploy/setup.sh, which installs it";
+const TARGET: &str = "bpfel-unknown-none";
+const SETUP: &str = "run deploy/setup.sh, which installs it or says how to";
 
 fn main() -> Result<()> {
-    let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo did not set CARGO_MANIFEST_DIR")?);
-    let output = PathBuf::from(env::var_os("OUT_DIR").context("cargo did not set OUT_DIR")?);
+    let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").ok_or("cargo did not set CARGO_MANIFEST_DIR")?);
+    let output = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo did not set OUT_DIR")?);
     for path in [
         "ebpf/Cargo.toml",
         "ebpf/Cargo.lock",
@@ -59,7 +63,11 @@ fn main() -> Result<()> {
     ] {
         println!("cargo:rerun-if-changed={}", manifest.join(path).display());
     }
+    println!("cargo:rerun-if-env-changed={TOOLCHAIN}");
 
+    if copy_prebuilt(&manifest, &output)? {
+        return Ok(());
+    }
     build_rust(&manifest, &output)?;
     let functions = FUNCTIONS_IN_C.map(|name| Path::new("functions").join(name));
     build_c(
@@ -69,20 +77,36 @@ fn main() -> Result<()> {
     )
 }
 
+/// Copies the objects of a source archive, and returns whether it has any that match its sources.
+fn copy_prebuilt(manifest: &Path, output: &Path) -> Result<bool> {
+    let Ok(objects) = fs::read_dir(manifest.join("prebuilt").join(env::var("CARGO_CFG_TARGET_ARCH")?)) else {
+        return Ok(false);
+    };
+    if !succeeds(
+        Command::new("sha256sum")
+            .args(["-c", "prebuilt/SHA256SUMS"])
+            .current_dir(manifest),
+    ) {
+        println!("cargo:warning=the eBPF sources differ from prebuilt/SHA256SUMS, so they are compiled");
+        return Ok(false);
+    }
+    for object in objects {
+        let object = object?;
+        fs::write(output.join(object.file_name()), fs::read(object.path())?)?;
+    }
+    Ok(true)
+}
+
 /// Builds the eBPF workspace in `target/ebpf`, which clippy, test and release builds share. `aya-build` would compile
 /// it, with `core`, once per `OUT_DIR`.
 fn build_rust(manifest: &Path, output: &Path) -> Result<()> {
     let path = search_path()?;
     if !succeeds(Command::new("bpf-linker").env("PATH", &path).arg("--version")) {
-        bail!("bpf-linker is not in PATH: {SETUP}");
+        return Err(format!("bpf-linker is not in PATH: {SETUP}").into());
     }
     // OUT_DIR is below TARGET/PROFILE/build.
     let mut above = output.ancestors().skip_while(|folder| !folder.ends_with("build"));
     let shared = above.nth(2).unwrap_or(output).join("ebpf");
-    let target = match env::var("CARGO_CFG_TARGET_ENDIAN")?.as_str() {
-        "big" => "bpfeb-unknown-none",
-        _ => "bpfel-unknown-none",
-    };
     let arch = format!("--cfg=bpf_target_arch=\"{}\"", env::var("CARGO_CFG_TARGET_ARCH")?);
     let status = cargo()?
         .current_dir(manifest.join("ebpf"))
@@ -93,7 +117,7 @@ fn build_rust(manifest: &Path, output: &Path) -> Result<()> {
             "--locked",
             "-Zbuild-std=core",
             "--target",
-            target,
+            TARGET,
             "--target-dir",
         ])
         .arg(&shared)
@@ -109,10 +133,10 @@ fn build_rust(manifest: &Path, output: &Path) -> Result<()> {
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
         .status()?;
     if !status.success() {
-        bail!("the eBPF programs do not build");
+        return Err(format!("the eBPF programs do not build: bpf-linker must match the LLVM of the toolchain, which {TOOLCHAIN} can name").into());
     }
     for name in OBJECTS_IN_RUST {
-        fs::copy(shared.join(target).join("release").join(name), output.join(name)).context(name)?;
+        fs::copy(shared.join(TARGET).join("release").join(name), output.join(name))?;
     }
     Ok(())
 }
@@ -130,7 +154,7 @@ fn search_path() -> Result<OsString> {
 /// Compiles C sources. `names` are paths without the `.c` extension.
 fn build_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>) -> Result<()> {
     if !succeeds(Command::new("clang").arg("--version")) {
-        bail!("clang is not in PATH: {SETUP}");
+        return Err(format!("clang is not in PATH: {SETUP}").into());
     }
     for name in names {
         let source = manifest.join(name).with_extension("c");
@@ -145,7 +169,7 @@ fn build_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>)
             .arg(object)
             .status()?;
         if !status.success() {
-            bail!("clang does not compile {}", source.display());
+            return Err(format!("clang does not compile {}", source.display()).into());
         }
     }
     Ok(())
@@ -153,36 +177,44 @@ fn build_c(manifest: &Path, output: &Path, names: impl Iterator<Item = PathBuf>)
 
 /// The cargo of a toolchain that can build `core` for the BPF target.
 fn cargo() -> Result<Command> {
-    if !succeeds(Command::new("rustup").arg("--version")) {
-        return match sysroot(&mut Command::new("rustc")) {
-            Some(sysroot) if has_source(&sysroot) => Ok(Command::new("cargo")),
-            _ => bail!("rustc has no library source (rust-web-src): {SETUP}"),
-        };
+    let chosen = env::var(TOOLCHAIN).ok().filter(|name| !name.is_empty());
+    let installed = stdout(Command::new("rustup").args(["toolchain", "list"])).unwrap_or_default();
+    let installed = installed.lines().map(|line| line.split(' ').next());
+    let candidates = match &chosen {
+        Some(name) => vec![Some(name.as_str())],
+        None => [Some(DEBIAN), None].into_iter().chain(installed).collect(),
+    };
+    match (candidates.into_iter().find(|toolchain| has_source(*toolchain)), &chosen) {
+        (Some(toolchain), _) => Ok(tool(toolchain, "cargo")),
+        (None, Some(name)) => Err(format!("{TOOLCHAIN}: rustup has no toolchain {name} with rust-src").into()),
+        (None, None) => Err(format!("no Rust toolchain has rust-src: {SETUP}").into()),
     }
-    for name in [NIGHTLY, DEBIAN] {
-        let sysroot = sysroot(Command::new("rustup").args(["run", name, "rustc"]));
-        if sysroot.is_some_and(|sysroot| has_source(&sysroot)) {
-            let mut cargo = Command::new("rustup");
-            cargo.args(["run", name, "cargo"]);
-            return Ok(cargo);
-        }
-    }
-    bail!("rustup has neither a nightly with rust-src nor the toolchain {DEBIAN}: {SETUP}")
+}
+
+/// A program of a rustup toolchain, or of the current one.
+fn tool(toolchain: Option<&str>, program: &str) -> Command {
+    let Some(name) = toolchain else {
+        return Command::new(program);
+    };
+    let mut command = Command::new("rustup");
+    command.args(["run", name, program]);
+    command
+}
+
+fn has_source(toolchain: Option<&str>) -> bool {
+    stdout(tool(toolchain, "rustc").args(["--print", "sysroot"])).is_some_and(|sysroot| {
+        Path::new(sysroot.trim())
+            .join("lib/rustlib/src/rust/library/core")
+            .exists()
+    })
 }
 
 fn succeeds(command: &mut Command) -> bool {
-    command.output().is_ok_and(|output| output.status.success())
+    stdout(command).is_some()
 }
 
-fn sysroot(rustc: &mut Command) -> Option<PathBuf> {
-    let output = rustc
-        .args(["--print", "sysroot"])
-        .output()
-        .ok()
-        .filter(|output| output.status.success())?;
-    Some(PathBuf::from(String::from_utf8(output.stdout).ok()?.trim()))
-}
-
-fn has_source(sysroot: &Path) -> bool {
-    sysroot.join("lib/rustlib/src/rust/library/core/Cargo.toml").exists()
+/// The output of a command that succeeds.
+fn stdout(command: &mut Command) -> Option<String> {
+    let output = command.output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
