@@ -13,8 +13,10 @@ pub enum Error {
     /// A capability that the datapath needs is missing.
     #[error("{0} is missing: run as root, or with the capabilities that fabric-node.service lists")]
     Capability(&'static str),
-    /// The kernel is older than the minimum supported version.
-    #[error("Linux {0} is too old for the eBPF programs: install 6.1 or later")]
+    /// The kernel lacks required features. The text has its release and their names.
+    #[error(
+        "Linux {0} is too old for the eBPF programs: install 6.1 or later, or a kernel with these backports and BTF"
+    )]
     Kernel(String),
     /// bpffs is not mounted and cannot be mounted.
     #[error(

@@ -9,10 +9,27 @@ use nix::sys::utsname::uname;
 use super::attach::Mechanism;
 use crate::error::Error;
 
-/// Oldest kernel on which the programs are tested.
-const VERSION_MIN: (u32, u32) = (6, 1);
-/// First kernel with `BPF_F_ADJ_ROOM_DECAP_L3_IPV4` and `_IPV6`.
-const DECAP_L3: (u32, u32) = (6, 3);
+/// A kernel has a feature if its version is `since` or later, or if its BTF has `name`. Distributions backport features.
+struct Feature {
+    name: &'static str,
+    since: (u32, u32),
+}
+
+impl Feature {
+    const fn new(name: &'static str, since: (u32, u32)) -> Self {
+        Self { name, since }
+    }
+}
+
+/// The most recent features that Fabric needs. The verifier and the self-test at startup find any other gap.
+const REQUIRED: [Feature; 4] = [
+    Feature::new("NDA_FLAGS_EXT", (5, 16)),
+    Feature::new("BPF_FUNC_loop", (5, 17)),
+    Feature::new("BPF_FUNC_map_lookup_percpu_elem", (5, 19)),
+    Feature::new("BPF_F_TUNINFO_FLAGS", (6, 1)),
+];
+const DECAP_L3: Feature = Feature::new("BPF_F_ADJ_ROOM_DECAP_L3_IPV4", (6, 3));
+const DECAP_L4: &str = "BPF_F_ADJ_ROOM_DECAP_L4_UDP";
 
 /// The required capabilities, with their bits in `CapEff` (linux/capability.h). `CAP_SYS_ADMIN` covers the capabilities
 /// that it implies.
@@ -37,22 +54,29 @@ pub(crate) struct KernelFeatures {
 }
 
 impl KernelFeatures {
-    /// Probes the running kernel. Fails if it is too old or the process lacks a capability.
+    /// Probes the running kernel. Fails if it lacks a required feature or the process lacks a capability.
     pub(crate) fn probe() -> Result<Self, Error> {
         check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default())?;
         let release = uname()
             .map(|name| name.release().to_string_lossy().into_owned())
             .unwrap_or_default();
-        let version = version(&release).filter(|version| *version >= VERSION_MIN);
-        let Some(version) = version else {
-            return Err(Error::Kernel(release));
-        };
+        let btf = fs::read("/sys/kernel/btf/vmlinux").unwrap_or_default();
         let tcx = SchedClassifier::query_tcx("lo", TcAttachType::Ingress).is_ok();
+        Self::of(release, &String::from_utf8_lossy(&btf), tcx)
+    }
+
+    fn of(release: String, btf: &str, tcx: bool) -> Result<Self, Error> {
+        let version = version(&release);
+        let has = |feature: &Feature| version >= Some(feature.since) || btf.contains(feature.name);
+        let missing = Vec::from_iter(REQUIRED.iter().filter(|it| !has(it)).map(|it| it.name));
+        if !missing.is_empty() {
+            return Err(Error::Kernel(format!("{release} (without {})", missing.join(", "))));
+        }
         Ok(Self {
             release,
             tcx,
-            decap_l3: version >= DECAP_L3,
-            decap_l4: has_decap_l4(),
+            decap_l3: has(&DECAP_L3),
+            decap_l4: btf.contains(DECAP_L4),
         })
     }
 
@@ -85,12 +109,6 @@ impl KernelFeatures {
             .map(|(_, text)| text.to_owned())
             .collect()
     }
-}
-
-/// Looks for the flag's name in the kernel's BTF, because distributions backport it.
-fn has_decap_l4() -> bool {
-    fs::read("/sys/kernel/btf/vmlinux")
-        .is_ok_and(|btf| String::from_utf8_lossy(&btf).contains("BPF_F_ADJ_ROOM_DECAP_L4_UDP"))
 }
 
 fn check_capabilities(status: &str) -> Result<(), Error> {
@@ -126,6 +144,24 @@ mod tests {
         for (release, expected) in table {
             assert_eq!(version(release), expected, "{release}");
         }
+    }
+
+    #[test]
+    fn backports_count_whatever_the_version() {
+        let of = |release: &str, btf: &str| KernelFeatures::of(release.into(), btf, false);
+        let backports = REQUIRED.map(|feature| feature.name).join("\0");
+        assert!(!of("5.14.0-503.el9.x86_64", &backports).unwrap().decap_l3);
+        assert!(
+            of("5.14.0-503.el9.x86_64", &(backports + DECAP_L3.name))
+                .unwrap()
+                .decap_l3
+        );
+        assert!(of("6.1.0", "").is_ok());
+        let refusal = of("5.15.0", "NDA_FLAGS_EXT\0BPF_FUNC_loop").unwrap_err().to_string();
+        assert!(
+            refusal.contains("5.15.0 (without BPF_FUNC_map_lookup_percpu_elem, BPF_F_TUNINFO_FLAGS)"),
+            "{refusal}"
+        );
     }
 
     #[test]
