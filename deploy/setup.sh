@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what building, the lab, the tests and the benchmark need on Debian 12. Safe to run again: what is there is
-# left alone, and when all is there it ends at once.
+# left alone, and when all is there it ends at once. On other systems it installs no system package, and lists the missing tools.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -8,6 +8,8 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/lab/say.sh"
 # shellcheck source=deploy/lab/toolchain.sh
 source "$here/lab/toolchain.sh"
+# shellcheck source=deploy/lab/prerequisites.sh
+source "$here/lab/prerequisites.sh"
 
 readonly BPF_LINKER=0.13.0
 readonly CARGO_DENY=0.20.2
@@ -45,6 +47,8 @@ usage: setup.sh [--for GROUP]…
            is on the path, actionlint
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, wrk, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
+On a system other than Debian 12, it lists the missing system packages instead of installing them; with FABRIC_BIN set,
+it asks for no compiler there.
 USAGE
 }
 
@@ -69,15 +73,19 @@ readonly -a OPENSTACK=(python3-venv mariadb-server-core mariadb-client-core bind
 readonly -a NOVA=(python3-libvirt qemu-utils rabbitmq-server socat dropbear-bin)
 readonly -a KUBE=(containerd runc etcd-server busybox-static iptables python3)
 readonly -a IMAGE=(busybox-static iptables containernetworking-plugins netbase)
-readonly -a PACKAGE=(dpkg-dev rpm)
+readonly -a PACKAGE=(dpkg-dev rpm python3-setuptools python3-wheel)
 readonly -a ARM64=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-system-arm qemu-user)
 readonly -a ANSIBLE=(python3-venv shellcheck)
 readonly -a DEBIAN_GUESTS=(qemu-system-x86 mmdebstrap e2fsprogs openssh-client)
 readonly -a LONG=(ansible-core lintian "${DEBIAN_GUESTS[@]}")
 
+is_debian_12() {
+    grep -qs '^12\.' /etc/debian_version
+}
+
 # mask_units PACKAGE UNIT…: tests start their own daemons, so a package installed for them must not start any on the host.
 mask_units() {
-    if ((EUID == 0)) && [[ -n $(missing_packages "$1") ]] && command -v systemctl >/dev/null; then
+    if is_debian_12 && ((EUID == 0)) && [[ -n $(missing_packages "$1") ]] && command -v systemctl >/dev/null; then
         systemctl -q mask "${@:2}"
     fi
 }
@@ -143,12 +151,13 @@ install_lints() {
     if cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1; then
         return 0
     fi
+    is_debian_12 || die "install rustfmt and clippy: rustup component add rustfmt clippy"
     install_packages rustfmt-web rust-web-clippy
 }
 
 # Guest kernels are downloaded with apt, which needs the package lists.
 fetch_package_lists() {
-    ! compgen -G '/var/lib/apt/lists/*_main_binary-*_Packages*' >/dev/null || return 0
+    is_debian_12 && ! compgen -G '/var/lib/apt/lists/*_main_binary-*_Packages*' >/dev/null || return 0
     say "fetching Debian's package lists"
     quietly "$log" retry 3 apt update || die "the package lists cannot be fetched; is the network there?"
 }
@@ -230,6 +239,7 @@ install_kubernetes() {
 unpack_cloud_init() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/cloud-init
     [[ ! -e $prefix/ready ]] || return 0
+    command -v apt-get >/dev/null || { say "warning: the cloud-init test needs Debian's package, and so apt" && return; }
     say "unpacking Debian's cloud-init in $prefix"
     rm -rf "$prefix"
     mkdir -p "$prefix"
@@ -246,6 +256,26 @@ install_console_tools() {
     say "installing the console's linters and test driver in $console/node_modules"
     quietly "$log" retry 3 env -C "$console" npm ci --include dev --no-audit --no-fund || die "the npm packages cannot be installed"
     cp "$console/package-lock.json" "$console/node_modules/.installed"
+}
+
+# install_tools PACKAGE…
+install_tools() {
+    install_packages "${BUILD[@]}" "$@"
+    use_toolchain
+    install_bpf_linker
+    link_debian_rustc
+    [[ -z ${groups[arm64]:-} ]] || install_arm64_std
+}
+
+# require_tools PACKAGE…
+require_tools() {
+    use_toolchain
+    {
+        [[ -n ${FABRIC_BIN:-} ]] || check_compilers "${here%/*}"
+        [[ -n ${FABRIC_BIN:-} || -z ${groups[arm64]:-} ]] || check_arm64_std
+        check_packages "$@"
+    } | awk '!seen[$0]++ { print "  " $0 }' >"$log"
+    [[ ! -s $log ]] || die "install these tools, and run this again:"$'\n'"$(<"$log")"
 }
 
 main() {
@@ -268,7 +298,6 @@ main() {
             *) usage >&2 && usage_error "unknown argument $1" ;;
         esac
     done
-    [[ -r /etc/debian_version ]] || die "this is made for Debian 12; on another system install by hand what $0 lists"
 
     log=$(mktemp)
     trap 'rm -f "$log"' EXIT
@@ -276,7 +305,7 @@ main() {
         exec 9>/run/lock/fabric-setup.lock
         flock 9
     fi
-    local -a packages=("${BUILD[@]}" "${LAB[@]}")
+    local -a packages=("${LAB[@]}")
     mask_units nginx nginx.service
     if [[ -n ${groups[tests]:-} ]]; then
         packages+=("${TESTS[@]}")
@@ -321,12 +350,8 @@ main() {
     [[ -z ${groups[arm64]:-} ]] || packages+=("${ARM64[@]}")
     [[ -z ${groups[ansible]:-} ]] || packages+=("${ANSIBLE[@]}")
     [[ -z ${groups[long]:-} ]] || packages+=("${LONG[@]}")
-    install_packages "${packages[@]}"
-    use_toolchain
-    install_bpf_linker
-    link_debian_rustc
+    if is_debian_12; then install_tools "${packages[@]}"; else require_tools "${packages[@]}"; fi
     [[ -z ${groups[package]:-} ]] || install_cargo_deb
-    [[ -z ${groups[arm64]:-} ]] || install_arm64_std
     [[ -z ${groups[ansible]:-} ]] || install_python python "$here/../tests/ansible/requirements.txt" "ansible-core and the Python linters"
     [[ -z ${groups[openstack]:-} ]] || install_python openstack "$here/lab/openstack/requirements.txt" "Neutron, Octavia, Keystone and Tempest"
     [[ -z ${groups[nova]:-} ]] || install_nova
