@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Debian package and the tarball for other distributions, or the OCI image and the Helm chart.
+# Builds the Debian package, the RPM and the tarball; or the OCI image and the Helm chart; or the source archive.
 set -euo pipefail
 umask 022
 
@@ -10,17 +10,26 @@ source "$repo/deploy/lab/say.sh"
 source "$repo/deploy/lab/toolchain.sh"
 # shellcheck source=deploy/kubernetes/image/build.sh
 source "$repo/deploy/kubernetes/image/build.sh"
+# shellcheck source=deploy/source/build.sh
+source "$repo/deploy/source/build.sh"
 
 usage() {
     cat <<'USAGE'
-usage: package.sh [--out DIR] [--no-deb | --image] [--fast]
-  --out DIR  output directory (default: target/dist); fabric-node.deb and fabric-node.tar.gz link to the latest build
-  --no-deb   build only the tarball, which does not need cargo-deb
+usage: package.sh [--out DIR] [--arch CPU] [--no-deb | --image | --source] [--fast]
+  --out DIR  output directory (default: target/dist); fabric-node.{deb,rpm,tar.gz} link to the latest build
+  --arch CPU amd64 or arm64 (default: that of this machine); a cross build for arm64 goes to target/dist/arm64 by default
+  --no-deb   build only the tarball, which needs neither cargo-deb nor rpm
   --image    build the OCI image fabric-image.tar and the Helm chart fabric-chart.tgz instead
+  --source   build fabric-source.tar.gz instead: the last commit, with prebuilt eBPF objects
   --fast     compress less
 Environment: FABRIC_BIN=DIR packages these binaries instead of making a release build; fabric-kube is optional there.
 SOURCE_DATE_EPOCH sets the file times and the package revision (default: the time of the last commit).
 USAGE
+}
+
+# run PROGRAM ARGUMENT…
+run() {
+    ${cross:+qemu-aarch64 -L /usr/aarch64-linux-gnu} "$bin/$1" "${@:2}"
 }
 
 # Lays out the contents of /usr in $tree.
@@ -36,23 +45,24 @@ stage() {
     install -D -m 644 -t "$share/fabric" "$repo/deploy/kubernetes/rbac.yaml"
     install -D -m 644 -t "$doc/guide" "$repo"/deploy/guide/*.{md,png} "$repo"/datapath/{CARRIERS,DROPS,TABLES}.md \
         "$repo/membership/ALGORITHM.md"
+    install -D -m 644 -t "$doc/guide/reference" "$repo"/deploy/guide/reference/*
     install -D -m 644 -t "$doc/guide/sdk/abi2" "$repo"/datapath/sdk/abi2/{README.md,fabric.h,fabric.rs}
     install -m 644 -t "$doc/guide/sdk" "$repo/datapath/sdk/README.md"
     sed -i -E 's#]\(\.\./(\.\./(datapath|membership)|deploy/guide)/#](#g' "$doc"/guide/*.md
     install -D -m 644 -t "$doc/examples" "$repo"/deploy/examples/*.yaml
     install -D -m 644 -t "$doc/monitoring" "$repo"/deploy/monitoring/{README.md,alerts.yml,dashboard.json}
-    "$bin/fabric-node" config >"$doc/examples/fabric-node.toml"
+    run fabric-node config >"$doc/examples/fabric-node.toml"
     gzip -9n <"$repo/CHANGELOG.md" >"$doc/changelog.gz"
-    "$bin/fabricctl" man "$work/man"
+    run fabricctl man "$work/man"
     gzip -9n "$work"/man/*
     for section in 1 8; do
         install -D -m 644 -t "$share/man/man$section" "$work"/man/*."$section".gz
     done
     mkdir -p "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     for program in fabric-node fabricctl; do
-        "$bin/$program" completions bash >"$share/bash-completion/completions/$program"
-        "$bin/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
-        "$bin/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
+        run "$program" completions bash >"$share/bash-completion/completions/$program"
+        run "$program" completions zsh >"$share/zsh/vendor-completions/_$program"
+        run "$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
     done
 }
 
@@ -60,7 +70,7 @@ stage_kubernetes() {
     [[ -x $bin/fabric-kube ]] || { say "warning: the package lacks fabric-kube, which is not in '$bin'" && return; }
     install -t "$tree/bin" "$bin/fabric-kube"
     ln -s ../../bin/fabric-kube "$tree/lib/cni"
-    "$bin/fabric-kube" man | gzip -9n >"$tree/share/man/man8/fabric-kube.8.gz"
+    run fabric-kube man | gzip -9n >"$tree/share/man/man8/fabric-kube.8.gz"
 }
 
 # Builds from a copy, because setuptools writes into the source directory.
@@ -71,8 +81,7 @@ stage_neutron_driver() {
 }
 
 build_deb() {
-    local name
-    name=fabric-node_${version}_$(dpkg --print-architecture).deb
+    local name=fabric-node_${version}_$arch.deb
     gzip -9n >"$doc/changelog.Debian.gz" <<CHANGELOG
 fabric-node ($version) stable; urgency=medium
 
@@ -83,46 +92,91 @@ CHANGELOG
     use_toolchain
     # cargo-deb is built without optimization, so the system's compressor is much faster than its own.
     CARGO_TARGET_DIR=$work cargo deb --manifest-path "$repo/fabric-node/Cargo.toml" --locked --no-build --no-strip --quiet \
-        --compress-system --compress-type gz ${fast:+--fast} --deb-version "$version" --output "$out/$name" >/dev/null
+        --compress-system --compress-type gz ${fast:+--fast} ${cross:+--target "$cross"} \
+        --deb-version "$version" --output "$out/$name" >/dev/null
     rm "$doc/changelog.Debian.gz"
-    ln -sf "$name" "$out/fabric-node.deb"
-    echo "$out/$name"
+    publish "$name" fabric-node.deb
 }
 
-# The archive has no directory entries, so unpacking it does not change the modes of directories in /usr.
-build_tarball() {
-    local name
-    name=fabric-node-$version-$(uname -m)
+stage_other_distributions() {
     install -m 644 "$repo/LICENSE" "$repo/deploy/debian/copyright" "$doc"
     mv "$tree"/share/zsh/{vendor-completions,site-functions}
-    find "$tree" ! -type d -printf '%P\n' | LC_ALL=C sort |
-        tar -c -C "$tree" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$name/,S" -T - |
-        gzip -n ${fast:+--fast} >"$out/$name.tar.gz"
-    ln -sf "$name.tar.gz" "$out/fabric-node.tar.gz"
-    echo "$out/$name.tar.gz"
 }
 
-target=${CARGO_TARGET_DIR:-$repo/target}
-bin=${FABRIC_BIN:-$target/release} out=$target/dist deb=yes image='' fast=
+build_rpm() {
+    local name=fabric-node-$version.$cpu.rpm release=${version%-*}
+    quietly "$work/log" rpmbuild -bb --target "$cpu-linux" --dbpath "$work/rpmdb" -D "_topdir $work/rpm" -D "tree $tree" \
+        -D "fabric_version ${release//-/\~}" -D "fabric_release $revision" -D "_binary_payload w6.gzdio" ${fast:+-D "_binary_payload w1.gzdio"} \
+        "$repo/deploy/rpm/fabric-node.spec" || die "the RPM cannot be built"
+    mv "$work/rpm/RPMS/$cpu"/*.rpm "$out/$name"
+    publish "$name" fabric-node.rpm
+}
+
+build_tarball() {
+    archive "$tree" "fabric-node-$version-$cpu"
+    publish "fabric-node-$version-$cpu.tar.gz" fabric-node.tar.gz
+}
+
+# archive DIR NAME: it has no directory entries, so unpacking it does not change the modes of directories in /usr.
+archive() {
+    find "$1" ! -type d -printf '%P\n' | LC_ALL=C sort |
+        tar -c -C "$1" --owner 0 --group 0 --mtime "@$SOURCE_DATE_EPOCH" --transform "s,^,$2/,S" -T - |
+        gzip -n ${fast:+--fast} >"$out/$2.tar.gz"
+}
+
+# publish FILE LINK
+publish() {
+    ln -sf "$1" "$out/$2"
+    echo "$out/$1"
+}
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
+out='' arch=$(uname -m) packages=yes image='' source_archive='' cross='' fast=
 while (($#)); do
     case $1 in
         --out) need_value "$@" && out=$(realpath -m "$2") && shift ;;
-        --no-deb) deb= ;;
-        --image) deb='' image=yes ;;
+        --arch) need_value "$@" && arch=$2 && shift ;;
+        --no-deb) packages= ;;
+        --image) packages='' image=yes ;;
+        --source) source_archive=yes ;;
         --fast) fast=yes ;;
         -h | --help) usage && exit ;;
         *) usage >&2 && usage_error "unknown argument $1" ;;
     esac
     shift
 done
+case $arch in
+    amd64 | x86_64) arch=amd64 cpu=x86_64 ;;
+    arm64 | aarch64) arch=arm64 cpu=aarch64 ;;
+    *) usage_error "--arch takes amd64 or arm64" ;;
+esac
+if [[ $cpu != "$(uname -m)" ]]; then
+    [[ $arch == arm64 && -z $image$source_archive ]] || usage_error "only the packages and the tarball for arm64 can be cross-built"
+    cross=$cpu-unknown-linux-gnu
+fi
+bin=${FABRIC_BIN:-$target/${cross:+$cross/}release}
+mkdir -p "${out:=$target/dist${cross:+/$arch}}"
 
-[[ -z $deb ]] || "$repo/deploy/setup.sh" --for package
+: "${SOURCE_DATE_EPOCH:=$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}"
+export SOURCE_DATE_EPOCH
+revision=$(date -ud "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+if [[ -n $source_archive ]]; then
+    FABRIC_BIN='' "$repo/deploy/setup.sh"
+    build_source
+    exit
+fi
+
+[[ -z $cross ]] || "$repo/deploy/setup.sh" --for arm64
+[[ -z $packages ]] || "$repo/deploy/setup.sh" --for package
 [[ -z $image ]] || "$repo/deploy/setup.sh" --for image
 if [[ -z ${FABRIC_BIN:-} ]]; then
     "$repo/deploy/setup.sh"
+    if [[ -n $cross ]]; then use_arm64_toolchain; else use_toolchain; fi
     # One build of both would give the daemon the features that the controller enables in shared dependencies.
     for crate in fabric-node fabric-kube; do
-        (use_toolchain && cargo build --manifest-path "$repo/Cargo.toml" --release --locked -p "$crate")
+        env -C "$repo" cargo build --target-dir "$target" --release --locked -p "$crate" ${cross:+--target "$cross"}
     done
 fi
 programs=(fabric-node fabricctl fabric-cni)
@@ -131,14 +185,9 @@ for program in "${programs[@]}"; do
     [[ -x $bin/$program ]] || die "'$bin' does not contain $program"
 done
 
-: "${SOURCE_DATE_EPOCH:=$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}"
-export SOURCE_DATE_EPOCH
-version=$("$bin/fabric-node" --version | cut -d ' ' -f 2)-$(date -ud "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S)
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-tree=$work/release
+version=$(run fabric-node --version | cut -d ' ' -f 2)-$revision || die "'$bin/fabric-node' does not run on $arch"
+tree=$work/${cross:+$cross/}release
 doc=$tree/share/doc/fabric-node
-mkdir -p "$out"
 if [[ -n $image ]]; then
     build_image
     build_chart
@@ -147,5 +196,7 @@ fi
 stage
 stage_kubernetes
 stage_neutron_driver
-[[ -z $deb ]] || build_deb
+[[ -z $packages ]] || build_deb
+stage_other_distributions
+[[ -z $packages ]] || build_rpm
 build_tarball

@@ -23,14 +23,17 @@
   failed_when: false
 
 # The apt module would need python3-apt on the host, and skips a package whose version is installed.
+# The RPM depends only on the base system, and unlike dnf, rpm reinstalls and downgrades with one command.
 - name: Install the package # noqa: no-handler
   ansible.builtin.shell: |
     set -e
     umask 022
     rm -f {{ fabric_checksums }}
-    {% if fabric_is_deb %}
+    {% if fabric_package_format == 'deb' %}
     DEBIAN_FRONTEND=noninteractive apt-get install --yes --reinstall --allow-downgrades \
       -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold {{ fabric_cached_package }}
+    {% elif fabric_package_format == 'rpm' %}
+    rpm --upgrade --force {{ fabric_cached_package }}
     {% else %}
     tar -xzf {{ fabric_cached_package }} -C /usr --strip-components=1
     [ ! -e /usr/lib/fabric/libvirt-hook ] || install -D /usr/lib/fabric/libvirt-hook /etc/libvirt/hooks/qemu.d/fabric

@@ -1,8 +1,8 @@
 ---
 - name: Require a package
   ansible.builtin.fail:
-    msg: Set fabric_package to the path of a .deb or .tar.gz that deploy/package.sh built.
-  when: not fabric_package.endswith(('.deb', '.tar.gz'))
+    msg: Set fabric_package to the path of a .deb, .rpm or .tar.gz that deploy/package.sh built.
+  when: not fabric_package.endswith(('.deb', '.rpm', '.tar.gz'))
 
 - name: Refuse settings that the role depends on
   ansible.builtin.fail:

@@ -1,7 +1,7 @@
 ---
 fabric_config_file: /etc/fabric/fabric-node.toml
-fabric_is_deb: "{{ fabric_package.endswith('.deb') }}"
-fabric_cached_package: /var/cache/fabric/fabric-node.{{ 'deb' if fabric_is_deb else 'tar.gz' }}
+fabric_package_format: "{{ fabric_package | regex_search('(deb|rpm|tar.gz)$') }}"
+fabric_cached_package: /var/cache/fabric/fabric-node.{{ fabric_package_format }}
 fabric_checksums: /var/cache/fabric/installed.sha256
 fabric_restore_marker: >-
   /var/cache/fabric/restored-{{ ansible_facts.fabric.cluster_id }}-{{ lookup('ansible.builtin.file', fabric_backup_file) | hash('sha256') }}
