@@ -9,7 +9,7 @@ running() {
 }
 
 start() {
-    ! running || return 0
+    [[ -e /var/lib/fabric/node.json ]] && ! running || return 0
     exec 9>/run/daemon.lock
     flock 9
     setsid fabric-node run </dev/null >>/run/daemon.log 2>&1 &
@@ -74,6 +74,7 @@ case $1 in
     disable) rm /run/daemon.enabled ;;
     start | stop) "$1" ;;
     restart) stop && start ;;
+    try-restart) ! running || { stop && start; } ;;
     daemon-reload) ;;
     *) echo "fake systemctl: unsupported: $*" >&2 && exit 1 ;;
 esac
