@@ -77,6 +77,10 @@ class Gateway(Case):
             eventually(lambda before=before: dropped() > before)
 
     def test_one_segment_of_an_unknown_connection_leads_to_a_reset(self):
+        # Clients ignore a prompt that follows another too soon. With a longer interval they always do.
+        limit = "net.ipv4.tcp_invalid_ratelimit"
+        self.addCleanup(lab.run, "remote", "sysctl", f"{limit}=500")
+        lab.run("remote", "sysctl", f"{limit}=800")
         for family, address in zip([socket.AF_INET, socket.AF_INET6], BALANCER, strict=True):
             with lab.inside("remote"), socket.socket(family) as client:
                 # In repair mode a socket connects without a handshake. It sends one ACK when it leaves that mode.

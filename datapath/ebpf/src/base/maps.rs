@@ -272,7 +272,7 @@ pub static TIME_WAIT: Resizable<LruHashMap<TimeWaitKey, TcpMark>> = Resizable(Lr
 #[map]
 pub static STATION_CHOICES: Resizable<LruHashMap<ConnectionKey, StationChoice>> =
     Resizable(LruHashMap::with_max_entries(65_536, 0));
-/// Connections whose backend a search has just failed to find. User space drains it, and makes their clients send again.
+/// Connections whose backend a search has just failed to find → how often user space has prompted the client since.
 #[map]
 pub static FAILED_SEARCHES: LruHashMap<ConnectionKey, u32> = LruHashMap::with_max_entries(4096, 0);
 /// Connections from outside or of floating IPs → the peer number of the BGP gateway node through which they arrive.

@@ -178,7 +178,7 @@ pub fn ask(walk: &mut Walk, position: u32) -> Result<(), Reason> {
         None => (now, 1),
     };
     let _ = STATION_CHOICES.insert(&walk.nat.subject, &*choice, 0);
-    let _ = FAILED_SEARCHES.insert(&walk.nat.subject, &choice.failures, 0);
+    let _ = FAILED_SEARCHES.insert(&walk.nat.subject, 0, 0);
     Err(Reason::StaleConnection)
 }
 

@@ -34,6 +34,8 @@ use crate::sys::clock::seconds;
 use crate::sys::map_handle::MapHandle;
 
 pub(crate) const TCP: u32 = 6;
+/// A tickle ACK may be lost, and Linux answers at most one in 500 ms.
+const TICKLES_PER_SEARCH: u32 = 3;
 /// The VNI that marks a translation as imported from another host.
 pub(crate) const IMPORTED_VNI: u32 = 0;
 /// How long NAT GC must continue after the last gateway or load balancer is deleted, to reset its connections.
@@ -207,7 +209,7 @@ impl NatTables {
         {
             return Ok(());
         }
-        for (tuple, _) in self.failed_searches.drain()? {
+        for (tuple, tickles) in self.failed_searches.drain()? {
             if self
                 .station_choices
                 .get(&tuple)?
@@ -215,6 +217,9 @@ impl NatTables {
                 && let Some(edge) = edges.get(&tuple.domain)
                 && let Some(gateway) = gateway_of(&edge.tables, tuple.destination)
             {
+                if tickles + 1 < TICKLES_PER_SEARCH {
+                    sweep::put(&self.failed_searches, tuple, tickles + 1)?;
+                }
                 self.tickler.client(gateway.uplink, &tuple)?;
             }
         }

@@ -285,7 +285,7 @@ fn each<V: Pod>(map: &Map<V>, mut visit: impl FnMut(ConnectionKey, V) -> Result<
     Ok(())
 }
 
-fn put<V: Pod>(map: &Map<V>, key: ConnectionKey, value: V) -> Result<(), Error> {
+pub(super) fn put<V: Pod>(map: &Map<V>, key: ConnectionKey, value: V) -> Result<(), Error> {
     map.put(&[(key, value)]).map_err(|stopped| stopped.error)
 }
 
