@@ -14,6 +14,7 @@ use super::bpffs::{Pins, entries, parse_hook};
 use super::{clsact, tcx};
 use crate::error::Error;
 use crate::sys::bpf_syscall::tcx_interface;
+use crate::sys::links::set_ipv6;
 use crate::sys::netlink::{Link, Netlink};
 
 /// An attachment point in the packet path. "From" is the interface's ingress, and "to" its egress.
@@ -163,6 +164,8 @@ impl Stubs {
             }
             _ => {}
         }
+        // Adding a qdisc stops the interface for a moment, in which the host's IPv6 announcements would count as drops.
+        set_ipv6(&link.name, "disable_ipv6", "1")?;
         clsact::ensure_qdisc(&self.pins, link).map(|()| true)
     }
 
