@@ -2,8 +2,10 @@
 # Boots the kernels of Debian 12 in qemu (without KVM) and runs the packet and namespace tests of `datapath` in them.
 #
 #   tests/kernels/run.sh [--all] [6.1] [6.12]
+#   tests/kernels/run.sh --arm64 [6.1] [6.12] [16k]
 #
 # By default one test runs on 6.1. With --all, many more run on both kernels.
+# --arm64 cross-builds, and runs that test and the packet tests: by default on 6.1, and on 6.12 with 16 KiB pages.
 #
 # On each kernel: every program loads, within the verifier's limits with room to spare (`fabric-verify`); it does what packet
 # tables say; it attaches (clsact on 6.1, tcx on 6.12) and carries UDP and TCP between namespaces on two hosts;
@@ -15,8 +17,8 @@ set -euo pipefail
 readonly LIMIT_SECONDS=${FABRIC_KERNEL_SECONDS:-7200}
 # In this order: none may need one that follows.
 readonly MODULES=(llc stp bridge veth sch_ingress cls_bpf tun udp_tunnel ip6_udp_tunnel vxlan geneve
-    libcrc32c sctp garp mrp 8021q libchacha chacha-x86_64 poly1305-x86_64 libchacha20poly1305 libcurve25519-generic
-    curve25519-x86_64 wireguard)
+    libcrc32c sctp garp mrp 8021q libchacha chacha-{x86_64,neon} poly1305-{x86_64,neon} libchacha20poly1305
+    libcurve25519-generic curve25519-x86_64 wireguard)
 # The default test, by part of its name: real traffic in clear and through the WireGuard module. Loading the programs under
 # emulation takes most of each test's time.
 readonly NAMESPACES=(rotate_over_ipv4)
@@ -29,6 +31,8 @@ readonly SUCCESS=FABRIC-KERNEL-OK
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${FABRIC_KERNELS:-${CARGO_TARGET_DIR:-$root/target}/kernels}
+# shellcheck source=deploy/lab/toolchain.sh
+source "$root/deploy/lab/toolchain.sh"
 
 say() { printf '\n== %s\n' "$*" >&2; }
 fail() { printf 'tests/kernels: %s\n' "$*" >&2; exit 1; }
@@ -41,14 +45,18 @@ need() {
     if ldd "$(command -v busybox)" >/dev/null 2>&1; then fail "busybox is not static: install busybox-static"; fi
 }
 
+# guest_apt get|cache ARGUMENT…
+guest_apt() { if [[ $arch == arm64 ]]; then arm64_apt "$@"; else "apt-$1" "${@:2}"; fi; }
+
 # The package of a series' newest kernel for virtual machines.
 package() {
     local meta name
     case $1 in
-        6.1) meta=linux-image-cloud-amd64 ;;
-        *) meta=linux-image-$1-cloud-amd64 ;;
+        6.1) meta=linux-image-cloud-$arch ;;
+        16k) meta=linux-image-6.12-$arch-16k ;;
+        *) meta=linux-image-$1-cloud-$arch ;;
     esac
-    name=$(apt-cache depends "$meta" 2>/dev/null | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2; exit }')
+    name=$(guest_apt cache depends "$meta" 2>/dev/null | awk '$1 == "Depends:" && $2 ~ /^linux-image-/ { print $2; exit }')
     [[ -n $name ]] || fail "apt knows no $meta: run apt-get update"
     echo "$name"
 }
@@ -61,7 +69,7 @@ kernel() {
     if [[ ! -e $folder/complete ]]; then
         rm -rf "$folder"
         mkdir -p "$folder"
-        (cd "$folder" && apt-get -qq -o APT::Sandbox::User=root download "$name" >&2) || fail "cannot download $name"
+        (cd "$folder" && guest_apt get -qq -o APT::Sandbox::User=root download "$name" >&2) || fail "cannot download $name"
         dpkg-deb -x "$folder"/*.deb "$folder/root"
         rm "$folder"/*.deb
         touch "$folder/complete"
@@ -71,8 +79,7 @@ kernel() {
 
 # Builds what runs inside; name and path of each executable, a line each.
 executables() {
-    # The same workspace-wide selection as tests/run.sh, so that nothing is compiled twice.
-    cargo build --manifest-path "$root/Cargo.toml" --workspace --locked --message-format json-render-diagnostics \
+    cargo build --manifest-path "$root/Cargo.toml" "${selection[@]}" --locked --message-format json-render-diagnostics \
         --example fabric-verify --test packets --test wire --test namespaces |
         sed -n 's/.*"target":{[^}]*"name":"\(packets\|wire\|namespaces\|fabric-verify\)".*"executable":"\([^"]*\)".*/\1 \2/p'
 }
@@ -82,7 +89,7 @@ every_part_names_a_test() {
     local program=$1 path tests part
     shift
     path=$(sed -n "s/^$program //p" <<<"$programs")
-    tests=$("$path" --list | sed -n 's/: test$//p') || fail "$program does not list its tests"
+    tests=$("${runner[@]}" "$path" --list | sed -n 's/: test$//p') || fail "$program does not list its tests"
     for part in "$@"; do
         [[ $tests == *"$part"* ]] || fail "$program has no test whose name has $part: see the lists at the top of this file"
     done
@@ -97,14 +104,25 @@ install_with_libraries() {
     done
 }
 
+# install_programs TREE
+install_programs() {
+    local name path
+    if [[ $arch == arm64 ]]; then
+        tar -c -C "$ARM64_CACHE/guest" --exclude usr/share . | tar -x -C "$1"
+        while read -r name path; do install "$path" "$1/bin/$name"; done <<<"$programs"
+        return
+    fi
+    install -D "$(command -v busybox)" "$1/bin/busybox"
+    for name in ip tc bridge ethtool ping nsenter; do install_with_libraries "$(command -v "$name")" "sbin/$name" "$1"; done
+    while read -r name path; do install_with_libraries "$path" "bin/$name" "$1"; done <<<"$programs"
+}
+
 # Packs the initramfs.
 initramfs() {
-    local kernel=$1 output=$2 tree module file name path
+    local kernel=$1 output=$2 tree module file
     tree=$(mktemp -d)
     mkdir -p "$tree"/{proc,sys,dev,run,tmp,etc,bin,sbin,modules}
-    install -D "$(command -v busybox)" "$tree/bin/busybox"
-    for name in ip tc bridge ethtool ping nsenter; do install_with_libraries "$(command -v "$name")" "sbin/$name" "$tree"; done
-    while read -r name path; do install_with_libraries "$path" "bin/$name" "$tree"; done <<<"$programs"
+    install_programs "$tree"
     for module in "${MODULES[@]}"; do
         file=$(find "$kernel" -name "$module.ko*" -print -quit)
         case $file in
@@ -116,7 +134,7 @@ initramfs() {
     cat >"$tree/init" <<INIT
 #!/bin/busybox sh
 # Emulated, a packet takes as long as twenty.
-export PATH=/sbin:/bin FABRIC_DIFFERENTIAL_PACKETS=5000 FABRIC_NO_DEVICES=1
+export PATH=/sbin:/usr/sbin:/usr/bin:/bin FABRIC_DIFFERENTIAL_PACKETS=5000 FABRIC_NO_DEVICES=1
 /bin/busybox mount -t proc proc /proc
 /bin/busybox mount -t sysfs sysfs /sys
 /bin/busybox mount -t devtmpfs dev /dev
@@ -131,7 +149,8 @@ for module in ${MODULES[*]}; do
 done
 ip link set lo up
 echo "kernel \$(uname -r)"
-fabric-verify && ${all:+packets --test-threads 1 --skip an_hour && wire --test-threads 2 --include-ignored ${WIRE[*]} &&}
+fabric-verify && ${packets:+packets --test-threads 1 --skip an_hour &&}
+    ${all:+wire --test-threads 2 --include-ignored ${WIRE[*]} &&}
     namespaces --test-threads 2 --include-ignored ${namespaces[*]} && echo $SUCCESS
 poweroff -f
 INIT
@@ -141,21 +160,21 @@ INIT
 }
 
 prepare() {
-    initramfs "$(kernel "$1")" "$cache/initramfs-$1.cpio"
+    initramfs "$(kernel "$1")" "$cache/initramfs-$arch-$1.cpio"
 }
 
 # Boots a series that was prepared; each line of its console says whose it is. On a busy machine an emulated timer is late,
 # which the kernel would take for a broken one.
 boot() {
-    local series=$1 image log=$cache/console-$1.log
+    local series=$1 image log=$cache/console-$arch-$1.log
     image=$(find "$(kernel "$series")/boot" -name 'vmlinuz-*' -print -quit)
     [[ -n $image ]] || fail "no kernel $series"
     say "Linux $series ($(basename "$image")), at most $LIMIT_SECONDS s"
     # One thread for both processors: with two, one may run into what the other is patching into the kernel ("Oops: int3").
     # String instructions, retpolines and zeroing each allocation are slow under emulation.
-    timeout "$LIMIT_SECONDS" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu qemu64,+rdrand -smp 2 -m 3072 \
-        -nographic -no-reboot -nic none -kernel "$image" -initrd "$cache/initramfs-$series.cpio" \
-        -append "console=ttyS0 quiet panic=-1 net.ifnames=0 no_timer_check mitigations=off init_on_alloc=0" </dev/null |
+    timeout "$LIMIT_SECONDS" "${qemu[@]}" -accel tcg,thread=single -smp 2 -m 3072 \
+        -nographic -no-reboot -nic none -kernel "$image" -initrd "$cache/initramfs-$arch-$series.cpio" \
+        -append "console=$console quiet panic=-1 net.ifnames=0 no_timer_check mitigations=off init_on_alloc=0" </dev/null |
         tee "$log" | sed -u "s/^/$series: /" || true
     grep -q "^$SUCCESS" "$log" || fail "Linux $series: not all held; the console is in $log"
 }
@@ -173,9 +192,19 @@ boot_all() {
     return "$failed"
 }
 
-all='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
+arch=amd64 qemu=(qemu-system-x86_64 -machine q35 -cpu 'qemu64,+rdrand') console=ttyS0 runner=()
+# The same selection as in tests/run.sh, so that nothing is compiled twice.
+selection=(--workspace)
+all='' packets='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
-    all=yes namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
+    all=yes packets=yes namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
+    shift
+elif [[ ${1:-} == --arm64 ]]; then
+    "$root/deploy/setup.sh" --for arm64
+    use_arm64_toolchain
+    unpack_arm64 guest busybox-static iproute2 ethtool iputils-ping util-linux
+    arch=arm64 qemu=(qemu-system-aarch64 -machine virt -cpu neoverse-n1) console=ttyAMA0 runner=(qemu-aarch64 -L "$ARM64_CACHE/guest")
+    selection=(-p datapath --target aarch64-unknown-linux-gnu) packets=yes default_series+=(16k)
     shift
 fi
 need

@@ -8,7 +8,7 @@ readonly -a LINTS=(format shellcheck ruff mypy structure dependencies advisories
 readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide reference)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
     kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo segment/{demo,soak}
-    fleet sites incus fuzz)
+    fleet sites incus fuzz arm64 packages/{debian13,rpm,source})
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -26,7 +26,7 @@ is_in_tier() {
 
 needs_root() { ! is_among "${1%/*}" "${LINTS[@]}" "${PURE_CRATES[@]}" clippy doc kernels; }
 
-needs_daemon() { ! is_among "$1" kernels fleet fuzz && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
+needs_daemon() { ! is_among "$1" kernels arm64 fleet fuzz packages/source && is_among "$1" "${LAB_STAGES[@]}" "${LONG_STAGES[@]}"; }
 
 run_stage() {
     if [[ -n ${suites[$1]:-} ]]; then run_suite "$1"; else "run_${1//[-\/]/_}"; fi
@@ -51,6 +51,10 @@ run_suite() (
 
 run_doc() { cargo test --workspace --locked --doc; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
+run_arm64() { tests/kernels/run.sh --arm64; }
+run_packages_debian13() { tests/packages/debian13.sh; }
+run_packages_rpm() { tests/packages/rpm.sh; }
+run_packages_source() { tests/packages/source.sh; }
 run_ansible() { tests/ansible/namespaces.sh; }
 run_bgp_traffic() { tests/bgp/run.sh; }
 run_vlan_traffic() { tests/vlan/run.sh; }

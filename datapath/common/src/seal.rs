@@ -9,7 +9,7 @@ pub const FLOW_NAME: usize = (size_of::<FlowKey>() + size_of::<u32>()) / size_of
 /// The 64-bit words of a `Flow` before `told`, which the checksum covers.
 pub const FLOW_SAID: usize = offset_of!(Flow, told) / size_of::<u64>();
 /// The value of `SECRETS`: one secret multiplier for each word that the checksum covers.
-pub type Factors = [u64; FLOW_NAME + FLOW_SAID + FLOW_ACTIONS];
+pub type Factors = [u64; FLOW_NAME + FLOW_SAID + FLOW_ACTIONS + 1];
 /// The 64-bit words of `Flow::actions`.
 pub const FLOW_ACTIONS: usize = size_of::<crate::Actions>() / size_of::<u64>();
 

@@ -15,6 +15,7 @@ use std::{fs, thread};
 
 use aya::maps::{Map, MapData, MapError, MapType};
 use aya::{Ebpf, Pod};
+use nix::unistd::{SysconfVar, sysconf};
 use tracing::debug;
 
 use super::bpffs::{Pins, is_persistent};
@@ -27,6 +28,7 @@ use crate::table::registry::PINNED;
 
 /// The factor by which a full table grows.
 const GROWTH: u32 = 8;
+const PAGE_MAX: u32 = 65_536;
 
 /// What makes a map grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +107,10 @@ impl Usage {
             Self::ManySenders => cpus * LRU_PER_CPU + 4096,
             Self::Nat | Self::Chains | Self::Audits | Self::History => 16,
             // A ring's size is in bytes, and at least a page.
-            Self::FlowLog => 4096,
+            Self::FlowLog => sysconf(SysconfVar::PAGE_SIZE)
+                .ok()
+                .flatten()
+                .map_or(PAGE_MAX, |size| size as u32),
         }
     }
 }

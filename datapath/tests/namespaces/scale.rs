@@ -122,7 +122,10 @@ fn resident() -> usize {
     unsafe { libc::malloc_trim(0) };
     let text = std::fs::read_to_string("/proc/self/statm").expect("exists");
     let pages: usize = text.split(' ').nth(1).expect("a field").parse().expect("a number");
-    pages * 4096
+    pages
+        * nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
+            .unwrap()
+            .unwrap() as usize
 }
 
 /// Without batching, each map element would take at least one call.

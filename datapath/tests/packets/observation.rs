@@ -30,9 +30,11 @@ fn unparsed_frame_is_not_sampled_with_earlier_tuple() {
     assert_eq!(found, [(Reason::SourceAddress as u32, 2)]);
 }
 
-/// A harness that logs flows to a ring of about 20 events.
+/// Room for about 80 events. A ring is at least a page, which may have 16 KiB.
+const RING: usize = 16_384;
+
 fn logging_harness() -> Harness {
-    let mut harness = Harness::sized(&[("FLOW_EVENTS", 4096)]);
+    let mut harness = Harness::sized(&[("FLOW_EVENTS", RING as u32)]);
     let mut map = Array::<_, Settings>::try_from(harness.map("SETTINGS")).expect("an array");
     let settings = map.get(&0, 0).expect("settings");
     let kernel = settings.kernel | OBSERVE_FLOWS;
@@ -40,9 +42,9 @@ fn logging_harness() -> Harness {
     harness
 }
 
-fn open_100_flows_twice(harness: &Harness) {
+fn open_200_flows_twice(harness: &Harness) {
     let mut frame = udp4(&WEB, &API);
-    for port in (0..100).chain(0..100) {
+    for port in (0..200).chain(0..200) {
         frame[35] = port;
         send(harness, &frame);
     }
@@ -60,18 +62,21 @@ fn drain_events(harness: &mut Harness) -> (Vec<usize>, usize) {
 #[test]
 fn every_event_is_buffered_or_counted_as_lost() {
     let mut harness = logging_harness();
-    open_100_flows_twice(&harness);
+    open_200_flows_twice(&harness);
     let (buffered, lost) = drain_events(&mut harness);
-    assert!(lost > 0 && buffered.iter().sum::<usize>() > 3072, "{buffered:?}");
-    assert_eq!(lost + buffered.len(), 100);
+    assert!(
+        lost > 0 && buffered.iter().sum::<usize>() > RING * 3 / 4,
+        "{buffered:?}"
+    );
+    assert_eq!(lost + buffered.len(), 200);
 }
 
 #[test]
 fn domain_above_its_rate_leaves_half_of_the_ring() {
     let mut harness = logging_harness();
     harness.exhaust(RED_DOMAIN, LIMIT_EVENTS);
-    open_100_flows_twice(&harness);
+    open_200_flows_twice(&harness);
     let (buffered, lost) = drain_events(&mut harness);
-    assert!(buffered[1..].iter().sum::<usize>() <= 2048, "{buffered:?}");
-    assert_eq!(lost + buffered.len(), 100);
+    assert!(buffered[1..].iter().sum::<usize>() <= RING / 2, "{buffered:?}");
+    assert_eq!(lost + buffered.len(), 200);
 }

@@ -85,6 +85,7 @@ fn partly_overwritten_entry_is_rejected() {
                 ..whole
             },
         ),
+        ("zone", Flow { zone: 1 << 8, ..whole }),
         (
             "target",
             Flow {

@@ -50,9 +50,9 @@ layouts! {
         seal: [u32; 2],
         /// Zero.
         zero: u32,
-        /// `Segment::zone`. It is not covered by the checksum, so it must be read before that is checked.
+        /// `Segment::zone`. The checksum covers it too.
         zone: u32,
-        /// With `FLOW_EDGE`: `REFRESH_*`. It is read together with `zone`.
+        /// With `FLOW_EDGE`: `REFRESH_*`. It forms one word of the checksum with `zone`.
         padding: u32,
         /// The traffic in this direction. Not covered by the checksum, and not updated atomically.
         count: Count,

@@ -101,6 +101,8 @@ pub fn copied<K, V: Copy>(map: &impl Hash<K, V>, key: &K, copy: *mut V) -> Optio
     for _ in 0..ATTEMPTS {
         // SAFETY: both are map values. The copy is volatile, so it happens between the lookups.
         unsafe { super::words::copy_raw(copy, entry) };
+        // SAFETY: the copy is this CPU's, and consists of words.
+        unsafe { super::barrier::order_loads(copy.cast()) };
         let again = map.at(key)?;
         if ptr::eq(again, entry) {
             return Some(entry);

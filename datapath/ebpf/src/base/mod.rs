@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod audit;
+pub(crate) mod barrier;
 #[expect(clippy::manual_is_multiple_of, reason = "the file predates the check")]
 pub(crate) mod entry;
 pub(crate) mod fields;

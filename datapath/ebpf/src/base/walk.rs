@@ -278,6 +278,8 @@ impl Walk {
             Some(generation) => {
                 self.flow.slots[on as usize] = slot;
                 self.flow.generations[on as usize] = *generation;
+                // SAFETY: the packet context is this CPU's.
+                unsafe { super::barrier::order_loads(&raw mut self.flow.flags) };
             }
             None => self.cache = false,
         }

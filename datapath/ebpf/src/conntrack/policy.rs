@@ -95,6 +95,8 @@ unsafe extern "C" fn ask_rules(walk: *mut Walk, port: u32, asked: u32) -> u32 {
         (walk.evaluation.key.set, walk.evaluation.address) = (domain.ingress, walk.tuple.source);
         verdict = evaluate(walk, domain, domain.ingress_rules, !reply, 1);
     }
+    // SAFETY: the packet context is this CPU's.
+    unsafe { crate::base::barrier::order_loads(&raw mut walk.quota) };
     // A set is removed only after its domain has switched to another.
     match entry::domain(walk.owner.domain) {
         Some(domain) if [domain.egress, domain.ingress] == walk.evaluation.matches.sets => verdict,

@@ -208,6 +208,8 @@ fn record_match(evaluation: &mut Evaluation, IndexedRule { rule, index, .. }: &I
 /// Returns the verdict, or starts another pass.
 #[inline(always)]
 fn end_pass(evaluation: &mut Evaluation) -> Option<u32> {
+    // SAFETY: the packet context is this CPU's.
+    unsafe { crate::base::barrier::order_loads(&raw mut evaluation.key.set) };
     // User space removes an identity's first chunk before its other chunks, and before rules that only it has used.
     let (set, subjects, peers) = (evaluation.key.set, &evaluation.subjects, &evaluation.peers);
     let exists = |side, identity| {

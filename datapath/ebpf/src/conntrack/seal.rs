@@ -23,11 +23,14 @@ use crate::base::headers::MacWords;
 use crate::base::maps::SECRETS;
 use crate::base::owner::mac_bytes;
 use crate::base::walk::Walk;
-use crate::base::words;
 
 const _: () = assert!(FLOW_NAME * size_of::<u64>() == size_of::<FlowKey>() + size_of::<u32>());
 const _: () = assert!(FLOW_SAID * size_of::<u64>() == offset_of!(Flow, told));
 const _: () = assert!(offset_of!(Walk, flow) % align_of::<u64>() == 0);
+/// The word of `Flow::zone` and the refresh flags.
+const ZONE: usize = offset_of!(Flow, zone) / size_of::<u64>();
+const _: () = assert!(ZONE * size_of::<u64>() == offset_of!(Flow, zone));
+const ZONE_FACTOR: usize = FLOW_NAME + FLOW_SAID + FLOW_ACTIONS;
 /// The first word of `Flow::actions`.
 const ACTIONS: usize = offset_of!(Flow, actions) / size_of::<u64>();
 const _: () = assert!((ACTIONS + FLOW_ACTIONS) * size_of::<u64>() == size_of::<Flow>());
@@ -41,8 +44,6 @@ const _: () = assert!((ACTIONS + FLOW_ACTIONS) * size_of::<u64>() == size_of::<F
 pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: u32) -> bool {
     let Some(factors) = SECRETS.get(0) else { return false };
     let mut sum = name(key, ifindex, factors);
-    // SAFETY: the zone and the refresh flags of both. If the entry has become another flow's by now, the sum is wrong.
-    unsafe { words::copy_raw::<u64>((&raw mut (*copy).zone).cast(), (&raw const (*entry).zone).cast()) };
     let (from, to): (*const u64, *mut u64) = (entry.cast(), copy.cast());
     for index in 0..FLOW_SAID {
         // SAFETY: within both; volatile, so that each word is read once, and is the one that is summed up.
@@ -51,6 +52,11 @@ pub unsafe fn copy(entry: *const Flow, copy: *mut Flow, key: &FlowKey, ifindex: 
         unsafe { ptr::write_volatile(to.add(index), word) };
         sum = add(sum, word, factors[FLOW_NAME + index]);
     }
+    // SAFETY: as above.
+    let zone = unsafe { ptr::read_volatile(from.add(ZONE)) };
+    // SAFETY: as above.
+    unsafe { ptr::write_volatile(to.add(ZONE), zone) };
+    sum = add(sum, zone, factors[ZONE_FACTOR]);
     // SAFETY: as above; in units of four bytes, as the fields are aligned.
     let (told, [low, high]) = unsafe {
         let seal = (&raw const (*entry).seal).cast::<u32>();
@@ -107,6 +113,8 @@ pub fn close(flow: &mut Flow, key: &FlowKey, ifindex: u32) {
         let word = unsafe { ptr::read(said.add(index)) };
         sum = add(sum, word, factors[FLOW_NAME + index]);
     }
+    // SAFETY: as above.
+    sum = add(sum, unsafe { ptr::read(said.add(ZONE)) }, factors[ZONE_FACTOR]);
     if flow.flags & (FLOW_EDGE | FLOW_STEPS | FLOW_MEGAFLOW) != 0 {
         for index in 0..FLOW_ACTIONS {
             // SAFETY: the word is within the flow.
