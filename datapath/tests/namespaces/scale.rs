@@ -124,8 +124,8 @@ fn resident() -> usize {
     let pages: usize = text.split(' ').nth(1).expect("a field").parse().expect("a number");
     pages
         * nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
-            .unwrap()
-            .unwrap() as usize
+            .expect("a known variable")
+            .expect("a page size") as usize
 }
 
 /// Without batching, each map element would take at least one call.
