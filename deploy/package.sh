@@ -168,6 +168,8 @@ if [[ -n $source_archive ]]; then
     exit
 fi
 
+# rpmbuild passes its directories to the shell unquoted, even in `rm -rf`.
+[[ -z $packages || $work =~ ^/[[:alnum:]/._+@-]+$ ]] || die "rpmbuild needs an absolute TMPDIR without spaces or special characters"
 [[ -z $cross ]] || "$repo/deploy/setup.sh" --for arm64
 [[ -z $packages ]] || "$repo/deploy/setup.sh" --for package
 [[ -z $image ]] || "$repo/deploy/setup.sh" --for image
