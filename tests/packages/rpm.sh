@@ -9,7 +9,7 @@ readonly -a BASE_SYSTEM=('/bin/(ba)?sh' /usr/bin/nsenter coreutils grep systemd 
     '(libc|libm|ld-linux-.*)\.so\.[0-9]\((GLIBC_2\.([12]?[0-9]|3[0-4])(\.[0-9])?)?\)\(64bit\)')
 
 prepare() {
-    "$repo/deploy/setup.sh" --for ansible
+    "$repo/deploy/setup.sh" --for ansible --for bgp
     install -D --strip -t "$work/bin" "${programs[@]/#/$FABRIC_BIN/}"
     FABRIC_BIN=$work/bin SOURCE_DATE_EPOCH=$(date -d yesterday +%s) "$repo/deploy/package.sh" --fast --out "$work/old"
     FABRIC_BIN=$work/bin SOURCE_DATE_EPOCH=$(date +%s) "$repo/deploy/package.sh" --fast --out "$work/new"
@@ -24,6 +24,17 @@ build_base_system() {
         printf '%s\n' %description %files
     } >"$work/base.spec"
     quietly "$work/output" rpmbuild -bb --dbpath "$work/rpmdb" -D "_topdir $work" "$work/base.spec"
+}
+
+# Replaces apt on host 2 with a mock dnf, whose packages restore the files that are hidden here.
+mock_dnf() {
+    cat >"$work/dnf" <<'DNF'
+#!/bin/sh
+[ "$1 $2" = 'install --assumeyes' ] && tar -xf "/run/$3.tar" -C /
+DNF
+    expect 2 "rm /usr/bin/apt-get && install $work/dnf /usr/bin"
+    expect 2 'mkdir -p /usr/libexec/frr && mv /usr/lib/frr/frr-reload.py /usr/libexec/frr'
+    expect 2 'tar --remove-files -cf /run/frr.tar /etc/frr /usr/libexec/frr && tar --remove-files -cf /run/nftables.tar /usr/sbin/nft'
 }
 
 isolate
@@ -60,4 +71,19 @@ expect 1 '! ip netns exec web ping -n -c 1 -W 1 10.0.0.12'
 say "installing again resumes forwarding"
 expect 2 "rpm -i $work/new/fabric-node.rpm"
 pings 1 2
+
+say "the roles install FRR and nftables with dnf"
+mock_dnf
+play dependencies --limit Host2.example.com
+expect 2 'nft --version && vtysh -c "show running-config" | grep "router bgp 65002"'
+expect 2 'tar --remove-files -cf /run/frr-pythontools.tar /usr/libexec/frr && tar -cf /run/frr.tar /etc/frr'
+play dependencies --limit Host2.example.com
+play dependencies --limit Host2.example.com
+unchanged
+
+say "a space in TMPDIR is refused before rpmbuild deletes another directory"
+mkdir -p "$work/my files" "$work/my/data"
+! TMPDIR="$work/my files" "$repo/deploy/package.sh" --out "$work" &>"$work/output" || fail "the build should have failed"
+printed 'TMPDIR without spaces'
+[[ -d $work/my/data ]] || fail "the build deleted another directory"
 say "passed"

@@ -10,9 +10,15 @@
   ansible.builtin.shell: |
     set -e
     umask 022
-    command -v apt-get || { echo 'Install nftables on this host: the host port needs the program nft.' >&2; exit 1; }
-    apt-get update
-    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 nftables
+    if command -v apt-get; then
+      apt-get update
+      DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 nftables
+    elif command -v dnf; then
+      dnf install --assumeyes nftables
+    else
+      echo 'Install nftables on this host: the host port needs the program nft.' >&2
+      exit 1
+    fi
   when: fabric_kube_nft is changed
   changed_when: true
 
