@@ -30,3 +30,24 @@ fn round_down(time: Instant) -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     time - Duration::from_nanos_u128(time.duration_since(*ORIGIN).as_nanos() % GRID.as_nanos())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn timers_expire_on_one_grid() {
+        let pause = Duration::from_secs(2);
+        // Another test, whose paused clock is far ahead, may have set the origin.
+        tokio::time::advance(Duration::from_hours(24 * 365)).await;
+        let first = deadline(Duration::ZERO);
+        tokio::time::advance(pause).await;
+        for _ in 0..20 {
+            tokio::time::advance(Duration::from_millis(37)).await;
+            assert!((deadline(pause) - Instant::now()).abs_diff(pause) <= GRID / 2);
+            for expiry in [deadline(pause), interval(pause).tick().await] {
+                assert_eq!((expiry - first).as_nanos() % GRID.as_nanos(), 0);
+            }
+        }
+    }
+}

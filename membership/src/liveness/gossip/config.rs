@@ -8,8 +8,9 @@ use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersio
 use super::address;
 use crate::id::{ClusterId, NodeId};
 
-/// The time between gossip rounds.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between gossip rounds. Losing a node takes up to ten, which must fit in the watchdog's 8 s. A lower
+/// `phi_threshold` would allow fewer rounds, but causes false alarms.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(750);
 /// How long chitchat keeps a dead node's state. It stays in the digests for half of that, and so does a former neighbour.
 const DEAD_GRACE: Duration = Duration::from_secs(40);
 
