@@ -198,7 +198,7 @@ fn modules() -> Outcome {
             "install the modules of the running kernel, then run `modprobe -a {}`",
             missing.join(" ")
         )),
-        Err(error) => Outcome::Failed(format!("cannot test in a network namespace ({error}): run as root")),
+        Err(error) => Outcome::Failed(untestable(error)),
     }
 }
 
@@ -219,8 +219,17 @@ fn encryption(userspace: Option<&Path>) -> Outcome {
             "wireguard is missing: install the module, or set encryption.userspace, before using `encryption`"
                 .to_owned(),
         ),
-        (Err(error), _) => Outcome::Warning(format!("cannot test in a network namespace ({error}): run as root")),
+        (Err(error), _) => Outcome::Warning(untestable(&error)),
     }
+}
+
+fn untestable(error: &dyn std::error::Error) -> String {
+    let hint = if nix::unistd::geteuid().is_root() {
+        ""
+    } else {
+        ": run as root"
+    };
+    format!("cannot test in a network namespace ({error}){hint}")
 }
 
 fn bpffs(path: &Path) -> Outcome {
