@@ -97,7 +97,10 @@ pub(crate) fn manifests_schema() -> ArrayBuilder {
     let any = manifests
         .into_iter()
         .fold(OneOfBuilder::new().schema_type(Type::Object), OneOfBuilder::item);
-    ArrayBuilder::new().items(any).default(Some(serde_json::json!([])))
+    ArrayBuilder::new()
+        .items(any)
+        .description(Some("Objects, optionally with the expected `version`."))
+        .default(Some(serde_json::json!([])))
 }
 
 #[cfg(test)]

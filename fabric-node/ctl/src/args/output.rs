@@ -11,8 +11,8 @@ pub enum Output {
     Json,
     /// The API response as YAML
     Yaml,
-    /// A table, in `get` also with labels and descriptions
+    /// A table, in `fabricctl get` also with labels and descriptions
     Wide,
-    /// In `get`, only DOMAIN/NAME
+    /// In `fabricctl get`, only DOMAIN/NAME
     Name,
 }

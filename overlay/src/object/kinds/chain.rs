@@ -31,7 +31,7 @@ pub struct ChainSpec {
     /// Selects the endpoints whose traffic passes through the chain.
     #[serde(deserialize_with = "present")]
     pub applies_to: Selector,
-    /// The direction of the connections to steer, as seen from the endpoint.
+    /// The direction of the connections to steer, as seen from the endpoint; both if unset.
     #[serde(default)]
     pub direction: ChainDirection,
     /// The steps, in order from initiator to responder.
@@ -83,7 +83,7 @@ pub struct ChainStep {
     /// A transparent L2 device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub appliance: Option<Appliance>,
-    /// What happens to packets while the step cannot run.
+    /// What happens to packets while the step cannot run; closed if unset.
     #[serde(default)]
     pub fail_mode: StepFailMode,
 }

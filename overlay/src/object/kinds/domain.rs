@@ -90,7 +90,8 @@ pub struct DomainSpec {
     /// Whether traffic between hosts is encrypted; none if unset. Only an admin may change it.
     #[serde(skip_serializing_if = "Encryption::is_none")]
     pub encryption: Encryption,
-    /// The DSCP of the tunnels' outer headers; 0 if unset. Only an admin may change it.
+    /// The DSCP of the tunnels' outer headers: `inherit`, 0 to 63, or a class such as EF; 0 if unset.
+    /// Only an admin may change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<DscpSchema>)]
     pub dscp: Option<Dscp>,

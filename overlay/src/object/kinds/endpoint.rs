@@ -46,7 +46,7 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "AllowedAddresses::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_addresses: AllowedAddresses,
-    /// The nodes on which the endpoint may be attached.
+    /// The nodes on which the endpoint may be attached; all if unset.
     #[serde(default, skip_serializing_if = "AllowedHosts::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_hosts: AllowedHosts,
@@ -58,7 +58,7 @@ pub struct EndpointSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allowed_macs: Bounded<Mac, 64>,
-    /// If false, the endpoint may use any MAC and IP address that no other endpoint has.
+    /// If false, the endpoint may use any MAC and IP address that no other endpoint has. True if unset.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub port_security: bool,
     /// Set on endpoints that `fabric-cni` or `fabric-netavark` manages. They are deleted when their container is gone.

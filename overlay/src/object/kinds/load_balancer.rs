@@ -23,7 +23,7 @@ pub type PortNumber = Ranged<1, 65_535>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LoadBalancerSpec {
-    /// Virtual IPs: unused addresses of a subnet or of a gateway's pool.
+    /// Virtual IPs: unused addresses of a subnet or of a gateway's pool. May be omitted with `extends` or `intercept`.
     #[serde(default)]
     #[schema(value_type = Vec<String>, required = true)]
     pub addresses: Bounded<IpAddr, 8>,
@@ -49,7 +49,7 @@ pub struct LoadBalancerSpec {
     pub ports: Bounded<ServicePort, 64>,
     /// The endpoints that receive connections.
     pub backends: Backends,
-    /// Session affinity: the fields used to select a backend.
+    /// Session affinity: the fields used to select a backend; none if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
     /// With `clientAddress`: how long after its last new connection a client keeps its backend, even if others join.

@@ -20,7 +20,7 @@ const DEFAULT_ADDRESSES: [IpAddr; 2] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MetadataService {
-    /// Whether to answer requests.
+    /// Whether to answer requests. A manifest may omit it, which means true.
     pub enabled: bool,
     /// An address outside the network's subnets; 169.254.169.254 and fe80::a9fe:a9fe if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -75,7 +75,7 @@ pub struct NetworkSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub allocation_ranges: Bounded<AddressRange, 64>,
-    /// If false, endpoints get only their static addresses, and the network needs no subnet.
+    /// If false, endpoints get only their static addresses, and the network needs no subnet. True if unset.
     #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
     pub allocate_addresses: bool,
     /// Those of `subnets` that have no router address, and that no Router joins.

@@ -15,7 +15,7 @@ use crate::types::subnet::Subnet;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Dhcp {
-    /// Whether to serve DHCP and send router advertisements.
+    /// Whether to serve DHCP and send router advertisements. A manifest may omit it, which means true.
     pub enabled: bool,
     /// Resolvers to offer instead of the network's own.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
@@ -85,7 +85,7 @@ pub struct DhcpRoute {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dns {
-    /// Whether to answer DNS queries.
+    /// Whether to answer DNS queries. A manifest may omit it, which means true.
     pub enabled: bool,
     /// Resolvers for all other names, as `ADDRESS` or `ADDRESS:PORT`. The host queries them from its own address.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
@@ -203,7 +203,7 @@ struct DnsRecord {
     kind: Option<String>,
     /// The data, as in a zone file but without quotes.
     value: String,
-    /// The time to live, in seconds.
+    /// The time to live, in seconds; 30 if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl: Option<u32>,
 }

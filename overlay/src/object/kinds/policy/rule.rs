@@ -167,7 +167,7 @@ pub(super) struct Raw {
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<Value>)]
     ports: Option<Vec<PortRange>>,
-    /// The ICMP type, with protocol icmp; all if unset.
+    /// The ICMP type, with protocol icmp; all if unset. A manifest may also say echo-request or echo-reply.
     #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u8)]
     icmp_type: Option<u64>,
