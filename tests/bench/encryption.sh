@@ -31,6 +31,7 @@ encryption() {
     make_encrypted_domain
     make_bare_wireguard
     make_vxlan_wg
+    within 20 in_namespace "${client[vxlan_wg]}" ping -c 1 -W 1 "${address[vxlan_wg]}" >/dev/null || die "VXLAN inside WireGuard does not work"
     start_servers "${order[@]}"
     for row in tcp_stream tcp_request_response; do
         start_clients "$row" $((6 * rounds * seconds + 30)) "${order[@]}"
