@@ -34,8 +34,12 @@ encryption() {
     within 20 in_namespace "${client[vxlan_wg]}" ping -c 1 -W 1 "${address[vxlan_wg]}" >/dev/null || die "VXLAN inside WireGuard does not work"
     start_servers "${order[@]}"
     for row in tcp_stream tcp_request_response; do
-        start_clients "$row" $((6 * rounds * seconds + 30)) "${order[@]}"
-        for ((round = 1; round <= rounds; round++)); do
+        for ((round = 0; round < rounds; round++)); do
+            # The longer sockperf is to run, the longer it takes to start.
+            if ((round % 4 == 0)); then
+                stop_clients
+                start_clients "$row" $((24 * seconds + 10)) "${order[@]}"
+            fi
             for way in "${order[@]}"; do
                 rate[$way]=$(client_rate "$row" "$way") || die "$row over $way carries no traffic"
             done
