@@ -72,7 +72,7 @@ pub use self::monitor::probe::{PROBE_INTERVAL, PathState, PathVerdict, Prober};
 pub use self::monitor::quotas::QuotaUse;
 pub use self::monitor::selftest::SelfTest;
 pub use self::port::setup::PortState;
-pub use self::sys::allocator::MapLargeBuffers;
+pub use self::sys::allocator::{MapLargeBuffers, release_free_memory};
 pub use self::sys::capture::{Capture, Captured};
 pub use self::sys::socket_filter::SocketFilter;
 pub use self::underlay::device::Device;

@@ -2,9 +2,10 @@
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
-use datapath::MapLargeBuffers;
+use datapath::{MapLargeBuffers, release_free_memory};
 use fabric_node::exit::Exit;
 use fabric_node::{daemon, node_args};
 
@@ -12,6 +13,8 @@ use fabric_node::{daemon, node_args};
 /// to the kernel, which halves the resident size afterwards.
 #[global_allocator]
 static ALLOCATOR: MapLargeBuffers<mimalloc::MiMalloc> = MapLargeBuffers(mimalloc::MiMalloc);
+
+const RELEASE_INTERVAL: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     // Huge pages multiply the resident size of a small heap. The daemon also works with them.
@@ -22,6 +25,12 @@ fn main() -> ExitCode {
 #[tokio::main]
 async fn run() -> ExitCode {
     let cli = node_args::Cli::parse();
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(RELEASE_INTERVAL).await;
+            release_free_memory();
+        }
+    });
     match daemon::main(cli, &mut std::io::stdout()).await {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {

@@ -1,4 +1,4 @@
-//! Keeps very large buffers out of the heap.
+//! Limits the resident size of the heap.
 //!
 //! mimalloc copies a buffer that grows, and keeps freed memory for a while. For a vector of a million entries, that
 //! multiplies the peak resident size. A mapping of its own grows without a copy, and is released at once.
@@ -14,6 +14,12 @@ const PAGE_MIN: usize = 4096;
 /// An allocator that maps buffers of 4 MiB or more directly, and leaves the others to `Heap`.
 #[derive(Debug)]
 pub struct MapLargeBuffers<Heap>(pub Heap);
+
+/// Returns mimalloc's free pages to the kernel. Otherwise only later allocations do that, and an idle process keeps them.
+pub fn release_free_memory() {
+    // SAFETY: it has no preconditions, and any thread may call it.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
 
 fn is_mapped(layout: Layout) -> bool {
     layout.size() >= MAPPED_MIN && layout.align() <= PAGE_MIN
@@ -91,6 +97,22 @@ unsafe impl<Heap: GlobalAlloc> GlobalAlloc for MapLargeBuffers<Heap> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn freed_memory_is_released_without_further_allocations() {
+        const SIZE: usize = 2 << 20;
+        const PAGE_MAX: usize = 64 << 10;
+        let mut is_resident = [0_u8; SIZE / PAGE_MIN];
+        // SAFETY: the buffer is written before it is freed. `mincore` does not read it, and writes one byte per page.
+        unsafe {
+            let buffer = libmimalloc_sys::mi_malloc_aligned(SIZE, PAGE_MAX);
+            buffer.cast::<u8>().write_bytes(7, SIZE);
+            libmimalloc_sys::mi_free(buffer);
+            release_free_memory();
+            assert_eq!(libc::mincore(buffer, SIZE, is_resident.as_mut_ptr()), 0);
+        }
+        assert!(is_resident.iter().all(|page| page & 1 == 0));
+    }
 
     #[test]
     fn contents_survive_resizing_across_the_threshold() {
