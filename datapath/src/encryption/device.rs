@@ -26,13 +26,13 @@ pub(super) struct WireGuard<'a> {
 }
 
 impl WireGuard<'_> {
-    /// Creates or repairs the device of a key.
+    /// Creates or repairs the device of a key, and returns the update that it still needs.
     pub(super) async fn set_up(
         &self,
         key: &TunnelKey,
         private: &PrivateKey,
         wanted: &WantedEncryption,
-    ) -> Result<DeviceState, Error> {
+    ) -> Result<(DeviceState, Update), Error> {
         let (name, mtu) = (self.name(key.epoch), device_mtu(wanted.own.underlay_mtu));
         let inside = &self.network.netlink;
         let link = match inside.link_named(&name).await? {
@@ -52,12 +52,7 @@ impl WireGuard<'_> {
         if update.port.is_some() {
             check_port(key.port)?;
         }
-        match userspace {
-            _ if update.is_empty() => {}
-            true => userspace::write(&name, &update).await?,
-            false => self.network.wireguard.write(&name, &update).await?,
-        }
-        Ok(DeviceState {
+        let device = DeviceState {
             key: *key,
             ifindex: link.ifindex,
             userspace,
@@ -66,7 +61,17 @@ impl WireGuard<'_> {
             } else {
                 now.peers
             },
-        })
+        };
+        Ok((device, update))
+    }
+
+    pub(super) async fn update(&self, device: &DeviceState, update: &Update) -> Result<(), Error> {
+        let name = self.name(device.key.epoch);
+        match device.userspace {
+            _ if update.is_empty() => Ok(()),
+            true => userspace::write(&name, update).await,
+            false => self.network.wireguard.write(&name, update).await,
+        }
     }
 
     /// Removes the device that has none of these keys. A userspace implementation exits with its device.

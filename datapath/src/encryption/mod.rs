@@ -109,30 +109,20 @@ impl EncryptedTunnels {
         mut host: DeviceSetup<'_>,
         wanted: &WantedEncryption,
     ) -> Result<AppliedEncryption, Error> {
-        let mut applied = AppliedEncryption::default();
-        let (ifindex, routes) = match self.set_up(&mut host, wanted, &mut applied).await {
-            Ok(ready) => ready,
-            Err(error) => {
-                applied = AppliedEncryption {
-                    problem: Some(error.with_causes()),
-                    ..AppliedEncryption::default()
-                };
-                write_peers(&host.stubs.ebpf, &plan::peers(wanted, &BTreeMap::new(), 0))?;
-                return Ok(applied);
-            }
-        };
-        write_peers(&host.stubs.ebpf, &plan::peers(wanted, &routes, ifindex))?;
-        applied.tunnels = routes.iter().map(|(host, route)| (*host, route.tunnel)).collect();
-        Ok(applied)
+        self.set_up(&mut host, wanted).await.or_else(|error| {
+            write_peers(&host.stubs.ebpf, &plan::peers(wanted, &BTreeMap::new(), 0))?;
+            Ok(AppliedEncryption {
+                problem: Some(error.with_causes()),
+                ..AppliedEncryption::default()
+            })
+        })
     }
 
-    /// Configures the namespace and the devices. Returns the index of the VXLAN device, and the route to each host.
     async fn set_up(
         &mut self,
         host: &mut DeviceSetup<'_>,
         wanted: &WantedEncryption,
-        applied: &mut AppliedEncryption,
-    ) -> Result<(u32, BTreeMap<NodeId, Route>), Error> {
+    ) -> Result<AppliedEncryption, Error> {
         // A failure closes the connections into the namespace, in case they are the cause.
         let network = match self.network.take() {
             Some(network) => network,
@@ -146,21 +136,50 @@ impl EncryptedTunnels {
             network: &network,
             userspace: wanted.userspace.as_deref(),
         };
-        let mut devices: Vec<DeviceState> = Vec::new();
+        let (mut devices, mut updates, mut problem) = (Vec::new(), Vec::new(), None);
         for (key, private) in &wanted.keys {
             match wireguard.set_up(key, private, wanted).await {
-                Ok(device) => devices.push(device),
-                Err(error) => applied.problem = Some(error.with_causes()),
+                Ok((device, update)) => {
+                    devices.push(device);
+                    updates.push(update);
+                }
+                Err(error) => problem = Some(error.with_causes()),
             }
         }
-        let routes = plan::routes(wanted, &devices);
-        network.set_routes(routes.values()).await?;
+        // A new peer encrypts from its first handshake on, so the datapath must accept it before WireGuard does.
+        let mut routes = install_routes(&host.stubs.ebpf, &network, ifindex, wanted, &devices).await?;
+        for (device, update) in std::mem::take(&mut devices).into_iter().zip(&updates) {
+            match wireguard.update(&device, update).await {
+                Ok(()) => devices.push(device),
+                Err(error) => problem = Some(error.with_causes()),
+            }
+        }
+        if devices.len() < updates.len() {
+            routes = install_routes(&host.stubs.ebpf, &network, ifindex, wanted, &devices).await?;
+        }
         wireguard.remove_others(wanted.keys.iter().map(|(key, _)| key)).await?;
-        applied.keys = devices.iter().map(|device| device.key).collect();
-        applied.userspace = devices.iter().any(|device| device.userspace);
         self.network = Some(network);
-        Ok((ifindex, routes))
+        Ok(AppliedEncryption {
+            keys: devices.iter().map(|device| device.key).collect(),
+            userspace: devices.iter().any(|device| device.userspace),
+            tunnels: routes.iter().map(|(host, route)| (*host, route.tunnel)).collect(),
+            problem,
+        })
     }
+}
+
+/// Routes the hosts through `devices`, in the namespace and in the map.
+async fn install_routes(
+    ebpf: &Ebpf,
+    network: &PrivateNetwork,
+    vxlan_device: u32,
+    wanted: &WantedEncryption,
+    devices: &[DeviceState],
+) -> Result<BTreeMap<NodeId, Route>, Error> {
+    let routes = plan::routes(wanted, devices);
+    network.set_routes(routes.values()).await?;
+    write_peers(ebpf, &plan::peers(wanted, &routes, vxlan_device))?;
+    Ok(routes)
 }
 
 fn write_peers(ebpf: &Ebpf, wanted: &BTreeMap<Address, Peer>) -> Result<(), Error> {

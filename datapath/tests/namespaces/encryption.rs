@@ -22,11 +22,15 @@ fn keys(host: &Host, epochs: &[u64]) -> Vec<(TunnelKey, PrivateKey)> {
 }
 
 fn encrypt(host: &Host, other: &Host, epochs: &[u64]) -> AppliedEncryption {
+    host.encrypt(tunnels(host, other, epochs), || {})
+}
+
+fn tunnels(host: &Host, other: &Host, epochs: &[u64]) -> WantedEncryption {
     let published = TunnelKeys {
         keys: keys(other, epochs).into_iter().map(|(key, _)| key).collect(),
         switched: false,
     };
-    host.encrypt(WantedEncryption {
+    WantedEncryption {
         own: host.vtep(),
         keys: keys(host, epochs),
         hosts: [(other.node, (other.vtep(), published))].into(),
@@ -34,7 +38,7 @@ fn encrypt(host: &Host, other: &Host, epochs: &[u64]) -> AppliedEncryption {
         silent: [].into(),
         recently_keyed: [].into(),
         userspace: Some("wireguard-go".into()),
-    })
+    }
 }
 
 /// Waits until both hosts send with the newest of these epochs.
@@ -107,6 +111,36 @@ fn fails_closed_and_rotates(ipv4: bool) {
             (Some("0"), 0)
         );
     }
+}
+
+/// The other host starts to encrypt as soon as it sees a handshake.
+#[test]
+fn host_that_stalls_while_adding_a_peer_loses_no_packet() {
+    let (a, b) = two_hosts(true, false);
+    let (web, db) = (Namespace::new("web"), Namespace::new("db"));
+    let workloads = [
+        &Workload::in_namespace("web", 1, &a, &web),
+        &Workload::in_namespace("db", 2, &b, &db),
+    ];
+    for (host, other) in [(&a, &b), (&b, &a)] {
+        host.program(&Forwarding {
+            encryption: Encryption::Preferred,
+            ..domain("red", 100, &workloads, host, &[other])
+        });
+    }
+    assert!(db.pings("10.0.0.1", 56));
+    encrypt(&b, &a, &[1]);
+    let mut without_peers = tunnels(&a, &b, &[1]);
+    without_peers.hosts.clear();
+    a.encrypt(without_peers, || {});
+    let dropped_while_attaching = dropped(&a, "unknown_port");
+
+    a.encrypt(tunnels(&a, &b, &[1]), || {
+        encrypt(&b, &a, &[1]);
+        assert!(db.pings("10.0.0.1", 56), "a packet is lost");
+    });
+    connect(&a, &b, &[1]);
+    assert_eq!(dropped(&a, "unknown_port"), dropped_while_attaching);
 }
 
 #[test]

@@ -26,7 +26,7 @@ enum Request {
     Apply(Box<Forwarding>, mpsc::Sender<Result<Applied, Error>>),
     Change(Box<Change>, mpsc::Sender<Result<Applied, Error>>),
     Remove(DomainName, mpsc::Sender<Result<(), Error>>),
-    Encrypt(Box<WantedEncryption>, mpsc::Sender<Result<AppliedEncryption, Error>>),
+    Encrypt(Box<WantedEncryption>, mpsc::Sender<EncryptionProgress>),
     Drops(mpsc::Sender<Vec<DropCount>>),
     Status(mpsc::Sender<Status>),
     Verify(mpsc::Sender<Vec<&'static str>>),
@@ -38,6 +38,12 @@ enum Request {
     Changes(mpsc::Sender<usize>),
     /// Runs a closure on the daemon thread.
     With(Box<dyn FnOnce(&mut Datapath) + Send>),
+}
+
+enum EncryptionProgress {
+    /// The daemon thread is blocked until this is dropped.
+    Stalled(mpsc::Sender<()>),
+    Done(Result<AppliedEncryption, Error>),
 }
 
 /// A test host. While it is open, its datapath runs on a dedicated thread, which stands in for the daemon.
@@ -131,7 +137,16 @@ impl Host {
                     Some(Request::Apply(wanted, reply)) => drop(reply.send(datapath.apply(&wanted).await)),
                     Some(Request::Change(change, reply)) => drop(reply.send(datapath.apply_change(&change).await)),
                     Some(Request::Remove(domain, reply)) => drop(reply.send(datapath.remove(&domain).await)),
-                    Some(Request::Encrypt(wanted, reply)) => drop(reply.send(datapath.apply_encryption(&wanted).await)),
+                    Some(Request::Encrypt(wanted, reply)) => {
+                        let mut applying = std::pin::pin!(datapath.apply_encryption(&wanted));
+                        let applied = std::future::poll_fn(|context| {
+                            let (stall, resumed) = mpsc::channel();
+                            drop(reply.send(EncryptionProgress::Stalled(stall)));
+                            let _ = resumed.recv();
+                            applying.as_mut().poll(context)
+                        });
+                        drop(reply.send(EncryptionProgress::Done(applied.await)));
+                    }
                     Some(Request::Drops(reply)) => drop(reply.send(datapath.reader().drops().expect("the counters"))),
                     Some(Request::Status(reply)) => drop(reply.send(datapath.reader().status())),
                     Some(Request::Verify(reply)) => drop(reply.send(datapath.verify().expect("the tables"))),
@@ -200,10 +215,17 @@ impl Host {
             .expect("remove");
     }
 
-    pub(crate) fn encrypt(&self, wanted: WantedEncryption) -> AppliedEncryption {
-        let applied = self
-            .request(|reply| Request::Encrypt(Box::new(wanted), reply))
-            .expect("the map is writable");
+    /// Runs `meanwhile` at each point where the daemon waits, and stalls the daemon for that time.
+    pub(crate) fn encrypt(&self, wanted: WantedEncryption, meanwhile: impl Fn()) -> AppliedEncryption {
+        let (reply, progress) = mpsc::channel();
+        let (orders, _) = self.daemon.as_ref().expect("the datapath is open");
+        assert!(orders.send(Request::Encrypt(Box::new(wanted), reply)).is_ok());
+        let applied = loop {
+            match progress.recv().expect("the daemon answers") {
+                EncryptionProgress::Stalled(_stall) => meanwhile(),
+                EncryptionProgress::Done(applied) => break applied.expect("the map is writable"),
+            }
+        };
         assert_eq!(applied.problem, None);
         applied
     }
