@@ -42,7 +42,7 @@ usage: setup.sh [--for GROUP]…
   arm64    for deploy/package.sh --arch arm64: the cross compiler, QEMU; in ~/.cache/fabric/arm64, Rust's standard library
   image    for deploy/package.sh --image: the programs that the image contains
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
-  tests    for tests/run.sh: the groups ansible, bgp and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
+  tests    for tests/run.sh: the groups ansible, bgp, image and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
            Podman, Chromium, Node.js, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init and, if micromamba
            is on the path, actionlint
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
@@ -288,7 +288,7 @@ main() {
                     lab | vm | bgp | segment | runtimes | kubernetes | package | arm64 | image | ansible | bench) groups[$2]=1 ;;
                     libvirt | incus | nics | openstack) groups+=(["$2"]=1 [vm]=1) ;;
                     nova) groups+=([nova]=1 [openstack]=1 [libvirt]=1 [vm]=1) ;;
-                    tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [vm]=1) ;;
+                    tests) groups+=([tests]=1 [ansible]=1 [bgp]=1 [image]=1 [vm]=1) ;;
                     long) groups+=([long]=1 [ansible]=1 [package]=1) ;;
                     *) usage_error "--for takes lab, vm, bgp, segment, libvirt, incus, nics, runtimes, openstack, nova, kubernetes, package, arm64, image, ansible, tests, long or bench" ;;
                 esac

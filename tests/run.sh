@@ -73,7 +73,7 @@ run_build() {
         [[ -z ${suites[$name]:-} ]] || flags[${suites[$name]}]=1
         # Cargo builds a crate's binaries for its integration tests.
         ! needs_daemon "$name" || [[ $FABRIC_BIN != "$target/debug" ]] || flags[--test=process]=1
-        [[ $name != reference || $FABRIC_BIN != "$target/debug" ]] || flags[--test=render]=1
+        ! is_among "$name" reference packages/image || [[ $FABRIC_BIN != "$target/debug" ]] || flags[--test=render]=1
         [[ $name != fleet ]] || flags[--lib]=1
         [[ $name != kernels ]] || flags+=([--test=packets]=1 [--test=wire]=1 [--test=namespaces]=1)
     done
@@ -83,7 +83,7 @@ run_build() {
 # Each crate is built alone, so that it has the features of its package.
 run_release() {
     cargo build --release --locked -p fabric-node || return
-    [[ ! " ${selected[*]}" =~ \ (guests|reference|kubernetes/) ]] || cargo build --release --locked -p fabric-kube
+    [[ ! " ${selected[*]}" =~ \ (guests|reference|packages/image|kubernetes/) ]] || cargo build --release --locked -p fabric-kube
 }
 
 # Removes what killed tests left: labs and namespaces whose names have the id of a process that is gone, and this run's own.

@@ -2,10 +2,11 @@
 # Boots the kernels of Debian 12 in qemu (without KVM) and runs the packet and namespace tests of `datapath` in them.
 #
 #   tests/kernels/run.sh [--all] [6.1] [6.12]
-#   tests/kernels/run.sh --arm64 [6.1] [6.12] [16k]
+#   tests/kernels/run.sh --arm64 [--package DEB] [6.1] [6.12] [16k]
 #
 # By default one test runs on 6.1. With --all, many more run on both kernels.
 # --arm64 cross-builds, and runs that test and the packet tests: by default on 6.1, and on 6.12 with 16 KiB pages.
+# --package runs daemons.sh with the programs of a Debian package instead.
 #
 # On each kernel: every program loads, within the verifier's limits with room to spare (`fabric-verify`); it does what packet
 # tables say; it attaches (clsact on 6.1, tcx on 6.12) and carries UDP and TCP between namespaces on two hosts;
@@ -109,7 +110,12 @@ install_programs() {
     local name path
     if [[ $arch == arm64 ]]; then
         tar -c -C "$ARM64_CACHE/guest" --exclude usr/share . | tar -x -C "$1"
-        while read -r name path; do install "$path" "$1/bin/$name"; done <<<"$programs"
+        if [[ -n $deb ]]; then
+            dpkg-deb -x "$deb" "$1"
+            install "$root/tests/kernels/daemons.sh" "$1/bin"
+        else
+            while read -r name path; do install "$path" "$1/bin/$name"; done <<<"$programs"
+        fi
         return
     fi
     install -D "$(command -v busybox)" "$1/bin/busybox"
@@ -149,9 +155,7 @@ for module in ${MODULES[*]}; do
 done
 ip link set lo up
 echo "kernel \$(uname -r)"
-fabric-verify && ${packets:+packets --test-threads 1 --skip an_hour &&}
-    ${all:+wire --test-threads 2 --include-ignored ${WIRE[*]} &&}
-    namespaces --test-threads 2 --include-ignored ${namespaces[*]} && echo $SUCCESS
+$tests && echo $SUCCESS
 poweroff -f
 INIT
     chmod +x "$tree/init"
@@ -195,7 +199,7 @@ boot_all() {
 arch=amd64 qemu=(qemu-system-x86_64 -machine q35 -cpu 'qemu64,+rdrand') console=ttyS0 runner=()
 # The same selection as in tests/run.sh, so that nothing is compiled twice.
 selection=(--workspace)
-all='' packets='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
+all='' packets='' deb='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
     all=yes packets=yes namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
     shift
@@ -206,16 +210,24 @@ elif [[ ${1:-} == --arm64 ]]; then
     arch=arm64 qemu=(qemu-system-aarch64 -machine virt -cpu neoverse-n1) console=ttyAMA0 runner=(qemu-aarch64 -L "$ARM64_CACHE/guest")
     selection=(-p datapath --target aarch64-unknown-linux-gnu) packets=yes default_series+=(16k)
     shift
+    [[ ${1:-} != --package ]] || { deb=${2:?--package needs a file} && shift 2; }
 fi
 need
 mkdir -p "$cache"
 series=("$@")
 [[ ${#series[@]} -gt 0 ]] || series=("${default_series[@]}")
-say "building"
-programs=$(executables)
-[[ $(wc -l <<<"$programs") -eq 4 ]] || fail "cargo built something else than expected: $programs"
-every_part_names_a_test namespaces "${NAMESPACES[@]}" "${MORE_NAMESPACES[@]}"
-every_part_names_a_test wire "${WIRE[@]}"
-every_part_names_a_test packets an_hour
+if [[ -n $deb ]]; then
+    tests=daemons.sh
+else
+    say "building"
+    programs=$(executables)
+    [[ $(wc -l <<<"$programs") -eq 4 ]] || fail "cargo built something else than expected: $programs"
+    every_part_names_a_test namespaces "${NAMESPACES[@]}" "${MORE_NAMESPACES[@]}"
+    every_part_names_a_test wire "${WIRE[@]}"
+    every_part_names_a_test packets an_hour
+    tests="fabric-verify && ${packets:+packets --test-threads 1 --skip an_hour &&}
+        ${all:+wire --test-threads 2 --include-ignored ${WIRE[*]} &&}
+        namespaces --test-threads 2 --include-ignored ${namespaces[*]}"
+fi
 boot_all "${series[@]}"
 say "all kernels hold: ${series[*]}"

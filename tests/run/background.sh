@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154 # logs and selected are set by run.sh
 
 # These use about one CPU at most.
-readonly -a SIDE_STAGES=(membership/mesh kernels ansible bgp/traffic vlan/traffic demo guide console reference)
+readonly -a SIDE_STAGES=(membership/mesh kernels ansible bgp/traffic vlan/traffic demo guide console reference packages/image)
 # These have no deadline in real time, so they can take whatever CPU time is left.
 readonly -a IDLE_STAGES=("${LINTS[@]:1}" doc overlay datapath-common fabric-kube clippy)
 

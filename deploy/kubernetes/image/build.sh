@@ -38,8 +38,8 @@ record_packages() {
     done
 }
 
-# archive DIRECTORY NAME…
-archive() {
+# sorted_tar DIRECTORY NAME…
+sorted_tar() {
     tar -c -C "$1" --sort name --owner 0 --group 0 --numeric-owner --mtime "@$SOURCE_DATE_EPOCH" "${@:2}"
 }
 
@@ -62,7 +62,7 @@ build_image() {
     architecture=$(dpkg --print-architecture)
     name=fabric-image-$version-$architecture.tar
     stage_image "$work/image"
-    archive "$work/image" . >"$work/layer.tar"
+    sorted_tar "$work/image" . >"$work/layer.tar"
     mkdir -p "$work/oci/blobs/sha256"
     layer=$(gzip -n ${fast:+--fast} <"$work/layer.tar" | add_blob layer.v1.tar+gzip)
     config=$(jq -n --arg architecture "$architecture" --arg content "$(digest "$work/layer.tar")" \
@@ -74,7 +74,7 @@ build_image() {
         jq --arg name "localhost/fabric:$version" '{schemaVersion: 2, manifests: [.annotations =
             {"io.containerd.image.name": $name, "org.opencontainers.image.ref.name": $name}]}' >"$work/oci/index.json"
     echo '{"imageLayoutVersion": "1.0.0"}' >"$work/oci/oci-layout"
-    archive "$work/oci" oci-layout index.json blobs >"$out/$name"
+    sorted_tar "$work/oci" oci-layout index.json blobs >"$out/$name"
     ln -sf "$name" "$out/fabric-image.tar"
     echo "$out/$name"
 }
@@ -82,7 +82,7 @@ build_image() {
 build_chart() {
     cp -r --no-preserve=mode "$repo/deploy/kubernetes/chart" "$work/fabric"
     sed -i -E "/^#/d; s/^(version|appVersion):.*/\1: $version/" "$work/fabric/Chart.yaml"
-    archive "$work" fabric | gzip -n >"$out/fabric-$version.tgz"
+    sorted_tar "$work" fabric | gzip -n >"$out/fabric-$version.tgz"
     ln -sf "fabric-$version.tgz" "$out/fabric-chart.tgz"
     echo "$out/fabric-$version.tgz"
 }
