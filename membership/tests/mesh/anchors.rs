@@ -162,6 +162,32 @@ async fn join_waits_for_restarting_anchor() {
     assert!(matches!(joined, Ok(Outcome::Made { .. })), "{joined:?}");
 }
 
+#[test]
+fn anchor_that_has_just_crashed_does_not_count_towards_the_next_quorum() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (hosts, [a, b, c]) = runtime.block_on(three_anchors());
+    runtime.block_on(crate::restoring::stop(c));
+    // Its tasks run only inside `block_on`, so it then falls silent with open connections.
+    let crashing = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let c = crashing.block_on(async {
+        let c = crate::certificates::restart(&hosts[2]).await;
+        until("it reconnects", || crate::certificates::connected(&c) == 2).await;
+        assert_claim(&c, "10.0.0.1").await;
+        c
+    });
+    for refused in runtime.block_on(async { [a.drop_anchor("two").await, a.remove_node("two").await] }) {
+        assert!(
+            matches!(&refused, Err(ConfigChangeError::Stranded(lost)) if *lost == [c.id()]),
+            "{refused:?}"
+        );
+    }
+    runtime.block_on(a.drop_anchor("three")).unwrap();
+    assert_eq!(anchors(&a), sorted(&[&a, &b]));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     let (hosts, [a, b, c]) = three_anchors().await;

@@ -64,6 +64,6 @@ pub fn next_step(members: &[Candidate]) -> Option<Step<'_>> {
     let has_quorum = 2 * wanted.iter().filter(|member| member.is_live).count() > size;
     let surplus = others.iter().filter(|member| member.is_anchor && has_quorum);
     surplus
-        .min_by_key(|member| member.is_live)
+        .min_by_key(|member| (member.is_live, member.rank))
         .map(|member| Step::Remove(&member.id))
 }

@@ -46,3 +46,17 @@ fn anchors_move_to_the_nodes_that_stay() {
         assert_eq!(settle(before), after, "{before}");
     }
 }
+
+/// A Node that is being deleted may vanish at any moment, and two anchors tolerate no loss.
+#[test]
+fn least_stable_anchor_leaves_first() {
+    for rank in [Rank::Outside, Rank::Draining] {
+        let members = [Rank::Preferred, Rank::Worker, rank].map(|rank| Candidate {
+            id: format!("{rank:?}"),
+            rank,
+            is_live: true,
+            is_anchor: true,
+        });
+        assert_eq!(next_step(&members), Some(Step::Remove(&members[2].id)));
+    }
+}

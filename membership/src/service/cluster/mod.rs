@@ -5,6 +5,7 @@ pub(crate) mod capacity;
 pub(crate) mod handover;
 pub(crate) mod maintenance;
 pub(crate) mod own_record;
+mod quorum_guard;
 pub(crate) mod reconfigure;
 pub(crate) mod removal;
 pub(crate) mod upgrade;

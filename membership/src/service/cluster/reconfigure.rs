@@ -11,8 +11,9 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rand::Rng as _;
+use tokio::time::Instant;
 
-use super::{handover, removal};
+use super::{handover, quorum_guard, removal};
 use crate::consensus::config_change::{
     AcceptorState, Ballot, Chain, ClusterConfig, ConfigAction, DecidedChange, InvalidChange, MergeOutcome, Proposal,
     ProposerAction, Reply, Request as Asked, StoredChain,
@@ -274,6 +275,7 @@ async fn propose_with_retries(
 ) -> Result<(), ConfigChangeError> {
     let (own, mut highest) = (state.id(), None);
     let mut patience = RETRIES;
+    let reconnect_deadline = Instant::now() + PAUSE_MAX * RETRIES;
     let began = state.roster().config().version();
     loop {
         if is_committed(state, began, &act) {
@@ -306,11 +308,10 @@ async fn propose_with_retries(
         }
         let wanted = config.next_change(act.clone());
         let after = config.apply(&wanted)?;
-        if let Some(stranded) = quorum_loss(&config, &after, |node| node == own || mesh.is_connected(node)) {
-            if patience == 0 {
-                return Err(stranded);
+        if let Err(error) = quorum_guard::check(own, mesh, &config, &after).await {
+            if Instant::now() >= reconnect_deadline && *offered_at != Some(config.version()) {
+                return Err(error);
             }
-            patience -= 1;
             tokio::time::sleep(PAUSE_MAX).await;
             continue;
         }
@@ -350,22 +351,6 @@ async fn propose_with_retries(
             }
         }
     }
-}
-
-/// Returns an error if removing an anchor would lose a quorum that is currently reachable. If there is none now either,
-/// the proposal itself reports that.
-fn quorum_loss(
-    before: &ClusterConfig,
-    after: &ClusterConfig,
-    is_there: impl Fn(NodeId) -> bool,
-) -> Option<ConfigChangeError> {
-    let lost = |of: &ClusterConfig| -> Vec<NodeId> {
-        let nodes = of.anchors().iter().map(|anchor| anchor.node);
-        nodes.filter(|node| !is_there(*node)).collect()
-    };
-    let decides = |of: &ClusterConfig| of.anchors().len() - lost(of).len() >= of.majority();
-    let is_shorter = after.anchors().len() < before.anchors().len();
-    (is_shorter && decides(before) && !decides(after)).then(|| ConfigChangeError::Stranded(lost(after)))
 }
 
 /// A ballot above all those seen. It is at least the clock time, so that a restarted node does not reuse a ballot.
