@@ -5,9 +5,9 @@ trap '[ $? = 0 ] || tail -n 40 /run/host?/log' EXIT
 
 # inside NAMESPACE COMMAND…: unlike `ip netns exec`, it does not hide bpffs. Full paths avoid BusyBox's own applets.
 inside() (name=$1 && shift && exec /usr/bin/nsenter --net="/run/netns/$name" "$@")
-ip() { env ip "$@"; }
+ip() { /bin/ip "$@"; }
 node() { inside "$host" fabric-node "$@" --config "/run/$host/config.toml"; }
-ctl() { fabricctl --socket "/run/$host/api.sock" "$@"; }
+ctl() { fabricctl --api "unix:/run/$host/api.sock" "$@"; }
 fetch() { inside web timeout 60 wget -q -O - "http://$1/data" | cmp - /tmp/data; }
 
 eventually() {
