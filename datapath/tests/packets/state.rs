@@ -8,10 +8,10 @@ use aya::maps::{Array, HashMap, MapData, PerCpuArray, PerCpuHashMap, PerCpuValue
 use datapath::RuleIndex;
 use datapath_common::connection::State;
 use datapath_common::{
-    Address, Bucket, CPU_SLOTS, Connection, ConnectionKey, Count, CpuDelta, CpuTokens, Domain, Factors, FloodTarget,
-    Flow, FlowKey, FragmentKey, FragmentState, Groups, HERE, LIMIT_SLOW, LIMIT_SLOW_USER, LimitKey, MemberKey,
-    NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey, ROUTE_CONNECTED, Route, RouteKey, Rule, Segment,
-    Settings, Station, StationKey, mapped, remote_station, slot,
+    Address, Bucket, CPU_SLOTS, Connection, ConnectionKey, Count, CpuDelta, CpuTokens, Domain, ESTABLISHED_DOMAIN,
+    Factors, FloodTarget, Flow, FlowKey, FragmentKey, FragmentState, Groups, HERE, LIMIT_SLOW, LIMIT_SLOW_USER,
+    LimitKey, MemberKey, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey, ROUTE_CONNECTED, Route,
+    RouteKey, Rule, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
 
 use crate::fixtures::{self, Workload};
@@ -118,6 +118,10 @@ impl Harness {
             );
         }
         self.put("ESTABLISHED", key, count);
+        if key & ESTABLISHED_DOMAIN == 0 {
+            // The host's total includes each endpoint's connections.
+            self.put("ESTABLISHED", ESTABLISHED_DOMAIN, count);
+        }
     }
 
     /// Discards the tokens and the changes of counts that the CPUs hold.

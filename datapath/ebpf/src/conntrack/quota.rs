@@ -55,11 +55,15 @@ pub fn opener(walk: &Walk, tunnel: bool, reply: bool, here: bool) -> u32 {
 #[inline(never)]
 pub fn has_room(walk: &Walk, counts_for: u32, fraction: u64) -> bool {
     let capacity = Capacity(sizing::connections());
-    let free = u64::from(capacity.0).saturating_sub(approximate(ESTABLISHED_DOMAIN));
-    let held = approximate(ESTABLISHED_DOMAIN | walk.tuple.domain) * fraction;
+    let total = approximate(ESTABLISHED_DOMAIN);
+    let free = u64::from(capacity.0).saturating_sub(total);
     // Finished UDP exchanges must not use up the quota that an admin has set.
     let is_limited = fraction > 1 && walk.quota != 0;
-    !is_limited && approximate(counts_for) * fraction < capacity.per_endpoint() && capacity.admits(held, free)
+    // The host's total is an upper bound of the other two counts, so they are read only if it is large.
+    !is_limited
+        && (total * fraction < capacity.per_endpoint() && capacity.admits(total * fraction, free)
+            || approximate(counts_for) * fraction < capacity.per_endpoint()
+                && capacity.admits(approximate(ESTABLISHED_DOMAIN | walk.tuple.domain) * fraction, free))
 }
 
 /// Whether the domain has reached the quota that an admin has set.

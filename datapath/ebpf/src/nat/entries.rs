@@ -2,7 +2,7 @@
 
 use aya_ebpf::bindings::BPF_NOEXIST;
 use aya_ebpf::maps::LruHashMap;
-use datapath_common::connection::{State, TFTP_PORT, elapsed};
+use datapath_common::connection::{SYN, State, TFTP_PORT, elapsed};
 use datapath_common::nat::{
     TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP, Translation,
 };
@@ -238,7 +238,9 @@ pub fn reserve(walk: &mut Walk) -> bool {
 #[inline(never)]
 pub fn follow_connection(walk: &Walk) {
     let (entry, opposite) = (&walk.nat.entry, &walk.nat.opposite);
-    if entry.flags & TRANSLATION_ORPHAN != 0 {
+    // A SYN or SYN-ACK does not complete a handshake.
+    let is_half_open = walk.ip.tcp & SYN != 0 && !walk.nat.permanent;
+    if entry.flags & TRANSLATION_ORPHAN != 0 || is_half_open {
         return;
     }
     match (walk.nat.permanent, CONNECTIONS.get_ptr(&walk.tuple).is_some()) {

@@ -14,7 +14,7 @@ use crate::base::headers::protocol;
 use crate::base::maps::PORT_PRESSURE;
 use crate::base::nat::reverse_into;
 use crate::base::walk::Walk;
-use crate::base::words::copy;
+use crate::base::words::{clear, copy};
 use crate::base::{address, entry};
 use crate::conntrack::{connection, limit};
 use crate::local::punt::{hold_lasts, is_replayable};
@@ -134,10 +134,13 @@ fn may_wait(walk: &mut Walk) -> bool {
 /// Writes the sending socket's key of `CHOICES`; false for TCP.
 #[inline(always)]
 fn socket_key(walk: &mut Walk) -> bool {
+    if walk.nat.subject.ip_protocol() == protocol::TCP.into() {
+        return false;
+    }
     copy(&mut walk.nat.key, &walk.nat.subject);
     walk.nat.key.ports &= !0xffff;
-    walk.nat.key.destination = [0; 16];
-    walk.nat.key.ip_protocol() != protocol::TCP.into()
+    clear(&mut walk.nat.key.destination);
+    true
 }
 
 #[inline(always)]
