@@ -52,9 +52,15 @@ impl Connections {
 
     /// Sends a request on every connection. Returns the distinct replies.
     pub(super) fn exchange(&self) -> Result<BTreeSet<String>> {
+        self.exchange_padded(0)
+    }
+
+    /// As [`Self::exchange`], with requests that are this many bytes longer.
+    pub(super) fn exchange_padded(&self, bytes: usize) -> Result<BTreeSet<String>> {
+        let request = format!("GET / HTTP/1.1\r\nhost: web{}\r\n\r\n", " ".repeat(bytes));
         for mut stream in &self.0 {
             stream
-                .write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n")
+                .write_all(request.as_bytes())
                 .with_context(|| format!("{stream:?}"))?;
         }
         self.0

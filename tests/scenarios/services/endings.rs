@@ -110,7 +110,7 @@ fn floating(world: &World) -> Result<()> {
 }
 
 /// After a drain, the new gateway node must search for the backends of existing connections. They are idle during the
-/// drain, so it cannot learn the backends from their replies.
+/// drain, so it cannot learn the backends from their replies. The other hosts return their GSO packets, even without a Geneve device.
 fn search(world: &World) -> Result<()> {
     let site = Site::start(world, "search", "geneve", &["fab3", "fab1", "fab2"])?;
     site.tenant.apply(&[site.gateway("mode: nat")])?;
@@ -124,10 +124,14 @@ fn search(world: &World) -> Result<()> {
     world.lab.ctl("fab3", &["node", "drain", "fab1"])?;
     let outcome = site
         .active("fab2", true)
-        .and_then(|()| connections.iter().try_for_each(|it| it.exchange().map(drop)))
+        .and_then(|()| connections.iter().try_for_each(|it| it.exchange_padded(5000).map(drop)))
         .and_then(|()| balanced(&site, 0));
     world.lab.ctl("fab3", &["node", "undrain", "fab1"])?;
     let silent = outcome?;
+    for host in HOSTS {
+        let dropped = site.metric(host, "fabric_dropped_packets", &["unsegmentable"])?;
+        ensure!(dropped == 0.0, "{host} has dropped {dropped} GSO packets");
+    }
     site.active("fab1", true)?;
     site.ctl("fab1", "delete endpoint one")?;
     silent

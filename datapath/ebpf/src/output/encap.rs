@@ -95,7 +95,7 @@ pub fn longest(packet: &Packet, longest: usize) -> usize {
 
 /// Bytes of the outer IP header to a host.
 #[inline(always)]
-fn outer(peer: &Peer) -> usize {
+pub fn outer(peer: &Peer) -> usize {
     if address::pretends(&peer.remote) {
         size_of::<Ipv4>()
     } else {

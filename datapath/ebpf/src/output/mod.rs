@@ -8,6 +8,7 @@ pub(crate) mod dscp;
 pub(crate) mod encap;
 pub(crate) mod encryption;
 pub(crate) mod kernel;
+pub(crate) mod relay;
 pub(crate) mod rewrite;
 pub(crate) mod sample;
 pub(crate) mod send;

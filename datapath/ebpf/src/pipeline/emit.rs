@@ -23,7 +23,7 @@ use crate::function::legs;
 use crate::nat::{bgp, transit};
 use crate::output::drop::action;
 use crate::output::encap::{self, Tunnel};
-use crate::output::{decap, deliver, device, kernel, rewrite, trace, translate, vlan};
+use crate::output::{decap, deliver, device, kernel, relay, rewrite, trace, translate, vlan};
 use crate::parse::transport;
 
 /// Called by the fast path, `commit` and `steer`.
@@ -63,9 +63,12 @@ fn try_emit(packet: &mut Packet, walk: &mut Walk, settings: &Settings) -> Result
             flow::uncount(walk, inner.fast, packet.len() - inner.start as u32);
             return Ok(Verdict::Pass);
         }
-        protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
         let load = &mut walk.pending.load;
         (load.v4, load.ecn, load.fast) = (inner.v4, congestion, inner.fast);
+        if relay::applies(packet, walk, settings) {
+            return relay::send(packet, walk, settings).map(|()| Verdict::Redirect);
+        }
+        protocol_agrees = decap::shrink(packet, &inner, settings.kernel)?;
     }
     if walk.pending.load.fast {
         walk.assume_plain_ip();
