@@ -11,12 +11,13 @@ use fabric_tests::vm::{reaches, sysctl};
 
 use super::modes::carry;
 use super::site::{SELECTOR, Site};
-use super::web::{PORT, curl};
+use super::web::{PORT, curl, udp};
 use super::world::{HOSTS, REMOTE, World};
 
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("floating_ip_translates_hairpins_and_moves", moves),
+        step("floating_ip_carries_large_packets_of_a_tunnel", tunnel),
         step("floating_ip_follows_a_virtual_address", follows),
         step("addresses_follow_a_changed_mac_without_port_security", changed_mac),
     ]
@@ -37,6 +38,29 @@ fn moves(world: &World) -> Result<()> {
         site.shows("get floatingips", &[&address[0].to_string(), "two"])?;
     }
     Ok(())
+}
+
+/// VXLAN sets no DF, but the kernel does not let eBPF fragment a packet that has tunnel offload state. The outer UDP checksum
+/// must survive NAT while the inner one is offloaded.
+fn tunnel(world: &World) -> Result<()> {
+    let site = Site::start(world, "tunnel", "vxlan", &["fab3"])?;
+    let (guest, [address, _]) = (&site.vms[0], site.floating());
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    site.float(guest)?;
+    site.inbound(guest, site.floating()).connects()?;
+    for (end, peer, number) in [(&world.remote, address, 1), (&guest.netns, REMOTE[0], 2)] {
+        end.ip(&format!(
+            "link add own up mtu 1450 type vxlan id 5 dstport 4791 udpcsum remote {peer}"
+        ))?;
+        end.ip(&format!("address add 10.9.0.{number}/24 dev own"))?;
+    }
+    let client = udp(&world.remote, ([10, 9, 0, 2], PORT))?;
+    let outcome = eventually("a reply through the tunnel", || {
+        client.send(&[7; 1422])?;
+        Ok(client.recv(&mut [0])?)
+    });
+    world.remote.ip("link delete own")?;
+    outcome.map(drop)
 }
 
 fn follows(world: &World) -> Result<()> {

@@ -47,3 +47,10 @@ pub fn pretends(address: &Address) -> bool {
     let words = words(address);
     words[0] | words[1] == 0 && words[2] == MAPPED
 }
+
+/// The sum of its words, for a checksum. The prefix of an IPv4-mapped address sums to zero.
+#[inline(always)]
+pub fn sum(address: &Address) -> u64 {
+    let [a, b, c, d] = aligned(address);
+    u64::from(a) + u64::from(b) + u64::from(c) + u64::from(d)
+}

@@ -9,10 +9,10 @@ use datapath_common::checksum::{folded, replaced};
 use datapath_common::{Address, Reason};
 
 use super::kernel::checked;
-use crate::base::address::aligned;
+use crate::base::address::{self, aligned};
 use crate::base::headers::{ETHERNET, Icmp, Ipv4, Ipv6, Tcp, Udp, protocol};
 use crate::base::packet::Packet;
-use crate::base::walk::{IP_LATER, Walk};
+use crate::base::walk::{IP_EXTENDED, IP_LATER, Walk};
 use crate::parse::icmp::{self, Kind};
 use crate::parse::transport::is_icmp;
 
@@ -47,22 +47,53 @@ pub fn apply(packet: &mut Packet, walk: &Walk) -> Result<(), Reason> {
         return Ok(());
     };
     let upper = offset(walk, walk.ip.upper);
-    let optional = if old.protocol == protocol::UDP.into() {
-        BPF_F_MARK_MANGLED_0
+    let (optional, complete) = if old.protocol == protocol::UDP.into() {
+        (BPF_F_MARK_MANGLED_0, complete_udp_checksum(packet, walk, upper))
     } else {
-        0
+        (0, 0)
     };
     if old.protocol != protocol::ICMP.into() && folded(addresses) != 0 {
         adjust(packet, upper + checksum, addresses, BPF_F_PSEUDO_HDR | optional)?;
     }
+    let mut ports = 0;
     if old.ports != new.ports {
-        let ports = set_ports(packet, upper, is_icmp(old.protocol, v4), (old.ports, new.ports))?;
+        ports = set_ports(packet, upper, is_icmp(old.protocol, v4), (old.ports, new.ports))?;
         adjust(packet, upper + checksum, ports, optional)?;
+    }
+    if complete != 0 {
+        // A tunnel's checksum is complete while its inner one is offloaded. The kernel then updates it as if it were offloaded too.
+        let updated = replaced(complete, 0, !folded(addresses + ports));
+        store(
+            packet,
+            upper + checksum,
+            &if updated == 0 { 0xffff } else { updated },
+            0,
+        )?;
     }
     if icmp::kind(&walk.ip) == Kind::Error && walk.nat.translated {
         quote(packet, walk)?;
     }
     Ok(())
+}
+
+/// The UDP checksum, or 0 if there is none or it is offloaded, in which case it holds only the sum of the pseudo-header.
+#[inline(never)]
+fn complete_udp_checksum(packet: &Packet, walk: &Walk, upper: usize) -> u16 {
+    let mut fields = [0; 4];
+    let offset = (upper + offset_of!(Udp, length)) as u32;
+    if packet.segment() != 0 || walk.ip.is(IP_EXTENDED) || packet.load(offset, 4, &mut fields).is_err() {
+        return 0;
+    }
+    let [length, checksum] = [[fields[0], fields[1]], [fields[2], fields[3]]].map(u16::from_ne_bytes);
+    let pseudo_header = address::sum(&walk.key.source)
+        + address::sum(&walk.key.destination)
+        + u64::from(length)
+        + u64::from(u16::from(protocol::UDP).to_be());
+    if checksum == !folded(pseudo_header) {
+        0
+    } else {
+        checksum
+    }
 }
 
 /// Rewrites the quoted packet, which travelled in the opposite direction (RFC 5508 REQ-4 and REQ-5).

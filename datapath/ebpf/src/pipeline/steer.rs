@@ -107,7 +107,7 @@ fn check_limits(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         return Err(Reason::TtlExceeded);
     }
     if send::load(packet, walk)?.longest > walk.flow.mtu as usize {
-        if !split::is_allowed(packet, walk) {
+        if !split::is_allowed(packet, walk) || split::is_offloaded_tunnel(packet, walk)? {
             answer::too_big(walk, walk.flow.mtu);
         }
         return Err(Reason::Mtu);
