@@ -37,7 +37,7 @@ fn verdicts(site: &Site<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Tests verdicts over Geneve, except a function's replies to remote senders, which need the kernel's Geneve module.
+/// Tests verdicts over Geneve, except replies with a payload to remote senders, which may need the kernel's Geneve module.
 fn geneve(lab: &Lab) -> Result<()> {
     let site = Site::with(lab, "geneve", "fab2", "geneve")?;
     site.publish("'1'")?;
@@ -45,6 +45,8 @@ fn geneve(lab: &Lab) -> Result<()> {
     site.egress("{function: stamp}")?;
     edits(&site)?;
     client_gets_replies(&site)?;
+    site.chain(ENDS[1], "{function: stamp}")?;
+    resets(&site)?;
     site.check_connectivity()
 }
 
@@ -79,6 +81,10 @@ fn replies(site: &Site<'_>) -> Result<()> {
         flow.server.send("ping.")?;
         flow.server.receives("pong from stamp")?;
     }
+    resets(site)
+}
+
+fn resets(site: &Site<'_>) -> Result<()> {
     site.tcp()?.iter().try_for_each(|connection| {
         connection.client.send("quit.")?;
         refused(connection.client.receive(), "reset")?;

@@ -1,6 +1,6 @@
 //! The host port, and node ports. fab1 and fab2 have one; fab3 is a client on the underlay.
 
-use std::io::{ErrorKind, Read as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
         step(
             "a_silent_client_of_a_node_port_is_reset_with_its_backend",
             silent_clients,
+        ),
+        step(
+            "a_remote_client_of_a_node_port_is_reset_with_its_backend",
+            remote_clients,
         ),
         step("a_node_port_sends_no_redirects", no_redirects),
         step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
@@ -215,6 +219,40 @@ fn silent_clients(lab: &Lab) -> Result<()> {
         let outcome = client.read(&mut [0]).map_err(|error| error.kind());
         ensure!(outcome == Err(ErrorKind::ConnectionReset), "{client:?}: {outcome:?}");
     }
+    site.remove()
+}
+
+/// The host forwards segments that have left a tunnel, and the kernel refuses to resize those in the usual way.
+fn remote_clients(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "remote")?;
+    site.balance(FAR.addresses())?;
+    site.tenant.apply(&[CLIENT.endpoint("")])?;
+    let client = Vm::start(site.tenant, CLIENT, "fab3")?;
+    // The client verifies checksums.
+    output(&client.hypervisor.name, "ethtool -K guest tx off rx off")?;
+    site.connects("fab3", own(0), 30080, "vm", own(0))?;
+    let listener = inside(&site.netns("vm"), || Ok(TcpListener::bind(("::", PORT))?))?;
+    let mut streams = Vec::new();
+    for node in PORTS[0].addresses() {
+        for bytes in [0, 1, 1000, 10_000] {
+            let stream = inside(&client.netns.name, || Ok(TcpStream::connect((node, 30080))?))?;
+            stream.set_read_timeout(Some(DEADLINE))?;
+            streams.push((stream, bytes, listener.accept()?));
+        }
+    }
+    site.vm.unplug("fab2")?;
+    site.vm.endpoint("fab2", "detach")?;
+    for (stream, bytes, _) in &mut streams {
+        stream.write_all(&vec![7; *bytes])?;
+    }
+    for (stream, bytes, _) in &mut streams {
+        let outcome = stream.read(&mut [0]).map_err(|error| error.kind());
+        ensure!(
+            outcome == Err(ErrorKind::ConnectionReset),
+            "{stream:?} after {bytes} bytes: {outcome:?}"
+        );
+    }
+    lacks(&output(&client.netns.name, "nstat -as TcpInCsumErrors")?, &["Csum"])?;
     site.remove()
 }
 

@@ -8,11 +8,12 @@ use datapath_common::abi::{Context, Headers};
 use datapath_common::connection::{ACK, FIN, RST, SYN};
 
 use super::edit::add_to_checksum;
-use crate::base::address::aligned;
+use crate::base::address::{self, aligned};
 use crate::base::headers::{ETHERNET, Ethernet, Ipv4, Ipv6, Tcp, Udp, protocol};
 use crate::base::leg::FLOOD;
 use crate::base::packet::Packet;
 use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, Walk};
+use crate::output::kernel;
 
 /// A checksum that adds nothing, whether or not the kernel offloads it. In UDP, 0 would mean that there is none.
 const EMPTY_SUM: u16 = 0xffff;
@@ -34,7 +35,9 @@ pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context, back: bool
         _ => return Err(Reason::Function),
     };
     let (offset, length) = (u32::from(headers.transport), header + payload);
-    packet.resize((offset + length) as usize)?;
+    if packet.resize((offset + length) as usize).is_err() {
+        resize_encapsulated(packet, offset, length, &mut context.edits[0].bytes)?;
+    }
     transport(packet, headers, payload, back)?;
     let mut total = 0;
     if payload != 0 {
@@ -47,12 +50,30 @@ pub fn build(packet: &mut Packet, walk: &Walk, context: &mut Context, back: bool
     network(packet, headers, length as u16, &mut context.edits[0].bytes, back)
 }
 
+/// Leaves `length` bytes behind the IP header of a packet whose tail the kernel does not touch, because the packet is in a tunnel or
+/// came out of one. A GSO packet cannot become a single one, so only its retransmission gets a reply.
+#[inline(never)]
+fn resize_encapsulated(packet: &mut Packet, offset: u32, length: u32, buffer: &mut [u8; 32]) -> Result<(), Reason> {
+    let old = packet.len() - offset;
+    // The kernel cancels checksum offload only if more than `offset` bytes go at once. Otherwise the checksum must keep its distance
+    // from the tail, so zeros pad the frame.
+    let new = if old > offset { length } else { old };
+    if packet.segment() != 0 || new < length {
+        return Err(Reason::Kernel);
+    }
+    let kept = old.min(length).min(size_of::<Tcp>() as u32);
+    packet.load(offset, kept, buffer)?;
+    for _ in 0..kernel::JUMBO.div_ceil(kernel::MOST_CUT) {
+        kernel::adjust_payload(packet, -((packet.len() - offset).min(kernel::MOST_CUT as u32) as i32))?;
+    }
+    kernel::adjust_payload(packet, new as i32)?;
+    packet.store(offset, kept, buffer)
+}
+
 #[inline(never)]
 fn pseudo_header(headers: &Headers, length: u32) -> u64 {
-    // The prefix of an IPv4-mapped address sums to zero.
-    let sum = |[a, b, c, d]: [u32; 4]| u64::from(a) + u64::from(b) + u64::from(c) + u64::from(d);
-    sum(aligned(&headers.source))
-        + sum(aligned(&headers.destination))
+    address::sum(&headers.source)
+        + address::sum(&headers.destination)
         + u64::from((length + u32::from(headers.protocol)).to_be())
 }
 

@@ -14,6 +14,12 @@ use crate::base::verdict::{TC_ACT_REDIRECT, Verdict};
 
 /// `BPF_ADJ_ROOM_MAC`: the room is between the Ethernet header and what follows.
 const ROOM_MAC: u32 = 1;
+/// `BPF_ADJ_ROOM_NET`: behind the IP header.
+const ROOM_NET: u32 = 0;
+/// What `bpf_skb_adjust_room` removes at once.
+pub const MOST_CUT: usize = 0xfff;
+/// The longest frame that is not a GSO packet.
+pub const JUMBO: usize = 9728;
 /// `PACKET_HOST`.
 pub const PACKET_HOST: u32 = 0;
 const AF_INET: u32 = 2;
@@ -27,6 +33,13 @@ pub fn adjust(packet: &mut Packet, bytes: i32, flags: u64) -> Result<(), i64> {
         0 => Ok(()),
         error => Err(error),
     }
+}
+
+/// Adds zeros or removes bytes behind the IP header.
+#[inline(always)]
+pub fn adjust_payload(packet: &mut Packet, bytes: i32) -> Result<(), Reason> {
+    // SAFETY: the helper checks the length itself.
+    checked(unsafe { bpf_skb_adjust_room(packet.skb(), bytes, ROOM_NET, 0) })
 }
 
 /// Opens room before the Ethernet header, whatever is behind it. The kernel goes on taking the packet for what it was.

@@ -3,12 +3,12 @@
 use core::mem::offset_of;
 
 use aya_ebpf::bindings::BPF_F_INGRESS;
-use aya_ebpf::helpers::{bpf_clone_redirect, bpf_l4_csum_replace, bpf_skb_adjust_room};
+use aya_ebpf::helpers::{bpf_clone_redirect, bpf_l4_csum_replace};
 use datapath_common::Reason;
 use datapath_common::checksum::{folded, replaced};
 
 use super::encap::DONT_FRAGMENT;
-use super::kernel::{self, checked};
+use super::kernel::{self, JUMBO, MOST_CUT, adjust_payload, checked};
 use crate::base::headers::{ETHERNET, Header, Ipv4, Tcp, Udp, protocol};
 use crate::base::packet::{self, Packet};
 use crate::base::walk::{IP_EXTENDED, IP_FRAGMENT, IP_LATER, QUOTE, Walk};
@@ -16,15 +16,11 @@ use crate::parse::ip::MORE_FRAGMENTS4;
 
 const HEADER: u16 = size_of::<Ipv4>() as u16;
 const UPPER: u32 = ETHERNET as u32 + HEADER as u32;
-/// `BPF_ADJ_ROOM_NET`: behind the IP header.
-const ROOM_NET: u32 = 0;
-/// Every IPv4 link carries 68 bytes, and `bpf_skb_adjust_room` removes at most 4,095.
-const PART: (u32, u32) = (68, 4095);
+/// The bounds of a first fragment. Every IPv4 link carries 68 bytes.
+const PART: (u32, u32) = (68, MOST_CUT as u32);
 
 /// More bytes than the Ethernet and IP headers have, and fewer than the smallest payload that is fragmented.
 const MOVED: u32 = 40;
-/// The longest frame that is not a GSO packet.
-const JUMBO: usize = 9728;
 
 /// The reserved flag of IPv4 marks a fragment while it is queued.
 const QUEUED: u16 = 0x8000_u16.to_be();
@@ -91,8 +87,8 @@ pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Rea
     let total = sum_from(packet, UPPER, walk)?;
     // The kernel cancels the offload when bytes are removed past its starting point, so remove some and put them back.
     packet.load(UPPER, MOVED, &mut walk.quote)?;
-    adjust(packet, -(MOVED as i32))?;
-    adjust(packet, MOVED as i32)?;
+    adjust_payload(packet, -(MOVED as i32))?;
+    adjust_payload(packet, MOVED as i32)?;
     packet.store(UPPER, MOVED, &walk.quote)?;
     // In UDP, 0 would mean that there is no checksum.
     packet.at_mut::<Checksum>(field)?.0 = match folded(total) {
@@ -117,13 +113,6 @@ fn sum_from(packet: &Packet, start: u32, walk: &mut Walk) -> Result<u64, Reason>
     Ok(total + u64::from(packet.sum(offset, walk.ip.end - offset, &mut walk.quote)?))
 }
 
-/// Adds or removes bytes behind the IP header.
-#[inline(always)]
-fn adjust(packet: &mut Packet, bytes: i32) -> Result<(), Reason> {
-    // SAFETY: the context is the program's own.
-    checked(unsafe { bpf_skb_adjust_room(packet.skb(), bytes, ROOM_NET, 0) })
-}
-
 /// Has the interface receive the packet again as two fragments, of which the first fits the MTU.
 #[inline(never)]
 pub fn in_two(packet: &mut Packet, mtu: u32) -> Result<(), Reason> {
@@ -134,7 +123,7 @@ pub fn in_two(packet: &mut Packet, mtu: u32) -> Result<(), Reason> {
     set(packet, HEADER + first, fragment | MORE_FRAGMENTS4)?;
     // SAFETY: the context is the program's own.
     checked(unsafe { bpf_clone_redirect(packet.skb(), packet.ifindex(), BPF_F_INGRESS.into()) })?;
-    adjust(packet, -i32::from(first))?;
+    adjust_payload(packet, -i32::from(first))?;
     set(packet, total - first, (u16::from_be(fragment) + first / 8).to_be())?;
     kernel::receive(packet.ifindex()).map(drop)
 }

@@ -25,8 +25,6 @@ use crate::parse::ip;
 const IP: usize = ETHERNET;
 const ICMP4: usize = IP + size_of::<Ipv4>();
 const ICMP6: usize = IP + size_of::<Ipv6>();
-/// What `bpf_skb_adjust_room` cuts off at once.
-const MOST_CUT: usize = 0xfff;
 
 /// Called by `slow_endpoint`.
 #[classifier]
@@ -144,7 +142,7 @@ fn reshape(packet: &mut Packet, header: usize, quote: usize) -> Result<(), i64> 
     // An IP header has to be left. Of the shortest segments the kernel does not forget the checksum by that.
     let old = packet.len() as usize - IP;
     let least = header - size_of::<Icmp>();
-    let cut = old.saturating_sub(least).min(MOST_CUT);
+    let cut = old.saturating_sub(least).min(kernel::MOST_CUT);
     kernel::adjust(packet, -(cut as i32), FIXED_GSO)?;
     kernel::adjust(packet, error.saturating_sub(old - cut) as i32, FIXED_GSO)
 }
