@@ -61,6 +61,7 @@ class Soak:
         started = time.monotonic()
         async with asyncio.TaskGroup() as group:
             generators = [group.create_task(generator) for generator in self.load.generators()]
+            generators.append(group.create_task(self.recorder.watch_stalls()))
             if self.learners:
                 await self.run_event("observe", lambda: asyncio.sleep(0), learn.OBSERVED_SECONDS)
                 await self.run_event("lock_down", self.lock_down, 0)
@@ -68,6 +69,7 @@ class Soak:
             await self.connections.verify(lambda _: True)
             for generator in generators:
                 generator.cancel()
+        self.recorder.heartbeats = None
         self.load_seconds = time.monotonic() - started
         await self.recorder.sample_dropped_flows()
         await bulk.verify(self.recorder, holders)

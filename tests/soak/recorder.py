@@ -12,6 +12,8 @@ from . import aio
 from .allowances import NO_DOMAIN, RETRANSMISSIONS, Allowance, Symptom, gone, target
 from .tenant import API_HOST
 
+HEARTBEAT_SECONDS = 0.1
+LOGGED_STALL_SECONDS = 0.5
 PROBLEMS_LOGGED = 5
 
 
@@ -39,6 +41,17 @@ class Recorder:
         # The time and the values of the last sample, by host or machine.
         self.previous = {}
         self.sampling = asyncio.Lock()
+        # The last two heartbeats. What a client wrote before the older one has been read.
+        self.heartbeats = None
+
+    async def watch_stalls(self):
+        """Measures how late this process may read a result, which a blocking call or a paused machine delays."""
+        self.heartbeats = time.monotonic(), time.monotonic()
+        while True:
+            await asyncio.sleep(HEARTBEAT_SECONDS)
+            last, now = self.heartbeats = self.heartbeats[1], time.monotonic()
+            if now - last > LOGGED_STALL_SECONDS:
+                self.log(f"  the test itself stalled for {now - last:.1f} s")
 
     def begin(self, event):
         self.judge()
@@ -62,8 +75,9 @@ class Recorder:
     def record(self, kind, path, error, age=0):
         """Records the result of something that started `age` seconds ago."""
         if error:
-            started, subjects = time.monotonic() - age, {path.client.name, target(path.tenant, path.address)}
-            self.failures.append(Symptom(kind, frozenset(subjects), f"{path}: {error}", started, started))
+            now, subjects = time.monotonic(), {path.client.name, target(path.tenant, path.address)}
+            written = min(now, self.heartbeats[0] + 2 * HEARTBEAT_SECONDS) if self.heartbeats else now
+            self.failures.append(Symptom(kind, frozenset(subjects), f"{path}: {error}", written - age, now - age))
         else:
             self.successes[kind, path] += 1
 
