@@ -13,7 +13,7 @@ from .allowances import NO_DOMAIN, RETRANSMISSIONS, Allowance, Symptom, gone, ta
 from .tenant import API_HOST
 
 HEARTBEAT_SECONDS = 0.1
-LOGGED_STALL_SECONDS = 0.5
+LOGGED_STALL_SECONDS = 3
 PROBLEMS_LOGGED = 5
 
 

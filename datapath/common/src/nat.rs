@@ -172,7 +172,7 @@ pub const TRANSLATION_SNAT: u32 = 8;
 pub const TRANSLATION_FLOATING: u32 = 16;
 /// The TCP connection has lost its backend or external address, and is reset at its next segment.
 pub const TRANSLATION_DEAD: u32 = 32;
-/// The UDP flow has a newer translation. This entry still translates replies for [`TRANSLATION_GRACE`].
+/// The UDP flow has a newer translation. This entry still translates replies for [`ORPHAN_TIME`].
 pub const TRANSLATION_ORPHAN: u32 = 64;
 /// A TFTP transfer, which has the translation of its request with another server port.
 pub const TRANSLATION_TFTP: u32 = 128;
@@ -184,6 +184,8 @@ pub const HOST_DOMAIN: u32 = (1 << 30) - 1;
 pub const SEARCH_FAILURES: u32 = 2;
 /// Seconds for which a new entry is kept while its opposite entry or its connection is still missing.
 pub const TRANSLATION_GRACE: u32 = 2;
+/// Seconds for which a replaced translation takes replies. A cached flow uses it for up to 2.6 s more, and a resolver waits 5 s.
+pub const ORPHAN_TIME: u32 = 8;
 
 /// Milliseconds for which a server may hold a connection in TIME-WAIT.
 pub const TIME_WAIT_LENGTH: u32 = 70_000;

@@ -2,6 +2,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
@@ -15,6 +17,9 @@ use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
 use super::web::{PORT, bind, curl, query, udp};
 use super::world::{HOSTS, REMOTE, World, items};
+
+/// How long a server takes to answer.
+const SLOW_REPLY: Duration = Duration::from_secs(2);
 
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
@@ -91,8 +96,17 @@ fn floating(world: &World) -> Result<()> {
         })
     };
     leave_from(site.snat())?;
+    let (slow_server, client) = (bind(&world.remote, 5053)?, udp(&first.netns, (REMOTE[0], 5053))?);
+    client.send(b"?")?;
+    let (_, translated) = eventually("the query arrives", || Ok(slow_server.recv_from(&mut [0])?))?;
     site.float(first)?;
     leave_from(site.floating())?;
+    thread::sleep(SLOW_REPLY);
+    slow_server.send_to(b"!", translated)?;
+    eventually(
+        "a slow reply to the SNAT address arrives",
+        || Ok(client.recv(&mut [0])?),
+    )?;
     // The second guest opens a UDP flow through SNAT and then gets the floating IP. The remote peer's packets to that
     // IP must keep their source port.
     let (peer, own) = (bind(&world.remote, 5060)?, bind(&site.vms[1].netns, 5060)?);

@@ -4,7 +4,7 @@ use aya_ebpf::bindings::BPF_NOEXIST;
 use aya_ebpf::maps::LruHashMap;
 use datapath_common::connection::{SYN, State, TFTP_PORT, elapsed};
 use datapath_common::nat::{
-    TRANSLATION_GRACE, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP, Translation,
+    ORPHAN_TIME, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_TFTP, Translation,
 };
 use datapath_common::{ConnectionKey, LIMIT_CHOICES, LIMIT_TRANSLATIONS};
 
@@ -58,7 +58,7 @@ pub fn read_pair(walk: &mut Walk) -> Found {
         nat.permanent = permanent;
         let valid = match nat.entry.flags & TRANSLATION_ORPHAN {
             0 => read(&nat.entry.opposite, &mut nat.opposite).is_some() && equal(&nat.opposite.opposite, &nat.key),
-            _ => elapsed(nat.entry.created, walk.now) < TRANSLATION_GRACE,
+            _ => elapsed(nat.entry.created, walk.now) < ORPHAN_TIME,
         };
         if !valid {
             return Found::Stale;

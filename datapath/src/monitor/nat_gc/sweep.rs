@@ -145,7 +145,7 @@ impl<'a> Sweep<'a> {
         }
         self.leftovers.outdated |= ended.is_some() && !is_dead && state != State::Reset;
         match ended {
-            Some(_) if key.ip_protocol() != TCP => self.retire(map, key, entry),
+            Some(_) if key.ip_protocol() != TCP => self.retire(key, entry),
             // The last FIN may be unacknowledged. Its sender retransmits it, and so needs no tickle ACK.
             Some(_) if state == State::Closed => mark_dead(map, key, entry).map(drop),
             Some(targets) if state != State::Reset => self.reset(map, &targets, key, entry),
@@ -165,13 +165,15 @@ impl<'a> Sweep<'a> {
 
     /// Removes a flow's forward translation, so that its next packet gets a new one. The reverse entry is kept for
     /// replies that are still in flight.
-    fn retire(&self, map: &Map<Translation>, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
-        if let Some(reply) = map.get(&entry.opposite)?.filter(|it| it.opposite == key) {
-            put(map, entry.opposite, flagged(reply, TRANSLATION_ORPHAN))?;
-        }
-        remove(&self.tables.half_open, key, entry)?;
-        remove(&self.tables.crowded, key, entry)?;
-        remove(&self.tables.translations, key, entry)
+    fn retire(&self, key: ConnectionKey, entry: Translation) -> Result<(), Error> {
+        // A packet may have copied the pair to another map since the scan passed that.
+        let maps = [&self.tables.half_open, &self.tables.crowded, &self.tables.translations];
+        maps.into_iter().try_for_each(|map| {
+            if let Some(reply) = map.get(&entry.opposite)?.filter(|it| it.opposite == key) {
+                put(map, entry.opposite, flagged(reply, TRANSLATION_ORPHAN))?;
+            }
+            remove(map, key, entry)
+        })
     }
 
     fn reset(
