@@ -68,9 +68,21 @@ pub(super) async fn serve(shared: &Arc<Shared>, peer: NodeId, dialled: Dialled, 
     };
     let close = run_traffic_loops(shared, peer, &connection, &entry, send, receive).await;
     clones::note_refusal(shared, peer, &connection);
+    // The peer stays registered meanwhile, so that calls wait for the new connection.
+    await_replacement(&entry).await;
     close.close(&connection);
     shared.unregister(peer, entry.serial).await;
     true
+}
+
+/// Whether another connection has replaced one that ended. If the peer closed it as a duplicate, waits for the other
+/// one, which the peer has registered first.
+pub(super) async fn await_replacement(entry: &ConnectionEntry) -> bool {
+    let reason = entry.connection.close_reason();
+    if reason.is_some_and(|error| Close::Duplicate.is_reason(&error)) {
+        let _late = timeout(DUPLICATE_DEADLINE, entry.replaced.cancelled()).await;
+    }
+    entry.replaced.is_cancelled()
 }
 
 /// Closes a connection that was not registered. Returns true for a duplicate, since the peer is then connected anyway.

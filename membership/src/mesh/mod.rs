@@ -323,7 +323,8 @@ impl Mesh {
         self.0.gossip.clone()
     }
 
-    /// Makes an RPC to a connected node.
+    /// Makes an RPC to a connected node. The call is repeated if its connection is replaced, as when both nodes have
+    /// dialled at once, so the node may handle it twice.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -331,9 +332,17 @@ impl Mesh {
         request: Bytes,
         wait: Duration,
     ) -> Result<Bytes, CallError> {
-        let connection = self.0.table().connection(to).ok_or(CallError::NotConnected(to))?;
-        self.0.expect_answer(to);
-        call::invoke(&connection, to, class, request, wait).await
+        let attempts = async {
+            loop {
+                let entry = self.0.table().entry(to).ok_or(CallError::NotConnected(to))?;
+                self.0.expect_answer(to);
+                let answer = call::invoke(&entry.connection, to, class, request.clone(), wait).await;
+                if !matches!(answer, Err(CallError::NotConnected(_))) || !link::await_replacement(&entry).await {
+                    return answer;
+                }
+            }
+        };
+        timeout(wait, attempts).await.unwrap_or(Err(CallError::Timeout(to)))
     }
 
     /// The peers that neither this node nor their neighbours have heard lately.

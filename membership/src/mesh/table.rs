@@ -59,12 +59,12 @@ pub(crate) struct ConnectionEntry {
     pub(crate) queues: Queues,
     /// Cancelled when another connection replaces this one.
     pub(crate) replaced: CancellationToken,
+    pub(crate) connection: Connection,
     /// The negotiated wire version.
     wire: u16,
     /// The peer's process. Releases up to 0.3 name none.
     instance: Option<u64>,
     by_lower: bool,
-    connection: Connection,
 }
 
 /// The connections of one node.
@@ -122,6 +122,10 @@ impl Table {
             self.entries.remove(&peer);
         }
         own
+    }
+
+    pub(crate) fn entry(&self, peer: NodeId) -> Option<ConnectionEntry> {
+        self.entries.get(&peer).cloned()
     }
 
     /// The connection to a peer.

@@ -1,6 +1,9 @@
 //! Tests that connections are rechecked when the trusted roots or the cluster version change, and that stale ones are
 //! replaced.
 
+use futures::FutureExt as _;
+use tokio::sync::RwLock;
+
 use super::table::Dialled;
 use super::*;
 use crate::pki::{Authority, LEAF_LIFETIME};
@@ -28,8 +31,14 @@ fn leaf(authority: &Authority, seed: u8) -> Bytes {
 
 /// Starts a mesh with a certificate issued by `by`, trusting the roots in `both`.
 fn started(by: &Authority, both: &Roots, seed: u8) -> (Mesh, mpsc::Receiver<Event>) {
+    started_with_gate(by, both, seed, &Arc::new(RwLock::new(())))
+}
+
+/// Like [`started`]. The mesh echoes each call once it can lock `gate` for reading.
+fn started_with_gate(by: &Authority, both: &Roots, seed: u8, gate: &Arc<RwLock<()>>) -> (Mesh, mpsc::Receiver<Event>) {
+    let gate = gate.clone();
     let handlers = Handlers {
-        answer: Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Bytes::new())))),
+        answer: Arc::new(move |_, _, request| Box::pin(gate.clone().read_owned().map(|_| Ok(request)))),
         join: Arc::new(|_| Box::pin(std::future::ready(()))),
     };
     let (events, receiver) = mpsc::channel(1024);
@@ -43,6 +52,11 @@ fn started(by: &Authority, both: &Roots, seed: u8) -> (Mesh, mpsc::Receiver<Even
         agreed: 1,
     };
     (Mesh::start(settings, handlers, events).unwrap(), receiver)
+}
+
+/// A member list with one member.
+fn only(mesh: &Mesh) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+    BTreeMap::from([(mesh.0.own, vec![mesh.local_addr().unwrap()])])
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -66,9 +80,8 @@ async fn root_and_version_changes_reject_outdated_connections() {
         SEEDS.iter().zip(by).map(|(seed, by)| started(by, &both, *seed)).unzip();
     let [thief, renewed, member] = [12, 13, 14].map(|seed| key(seed).id());
     let one = &meshes[0];
-    let addresses = BTreeMap::from([(one.0.own, vec![one.local_addr().unwrap()])]);
     for other in &meshes[1..] {
-        other.set_members(addresses.clone());
+        other.set_members(only(one));
     }
     until("all are connected", || one.peers().len() == 3).await;
     let of = |peer: NodeId| one.0.table().connection(peer).unwrap();
@@ -109,7 +122,6 @@ async fn peer_at_a_new_address_replaces_its_preferred_connection() {
     seeds.sort_by_key(|seed| key(*seed).id());
     let [(lower, _events), (former, _former_events), (moved, _moved_events)] =
         [seeds[0], seeds[1], seeds[1]].map(|seed| started(&authority, &roots(&[&authority]), seed));
-    let only = |mesh: &Mesh| BTreeMap::from([(mesh.0.own, vec![mesh.local_addr().unwrap()])]);
     let is_connected_to = |mesh: &Mesh| {
         let connection = lower.0.table().connection(mesh.0.own);
         connection.is_some_and(|connection| connection.remote_address() == mesh.local_addr().unwrap())
@@ -120,6 +132,39 @@ async fn peer_at_a_new_address_replaces_its_preferred_connection() {
     moved.set_members(only(&lower));
     until("the new address is in use", || is_connected_to(&moved)).await;
     for mesh in [lower, former, moved] {
+        mesh.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_survive_when_both_peers_have_dialled() {
+    let [authority, _] = authorities();
+    let mut seeds = [SEEDS[0], SEEDS[1]];
+    seeds.sort_by_key(|seed| key(*seed).id());
+    let gate = Arc::new(RwLock::new(()));
+    let [(lower, _events), (higher, _higher_events)] =
+        seeds.map(|seed| started_with_gate(&authority, &roots(&[&authority]), seed, &gate));
+    let pairs = [(&lower, &higher), (&higher, &lower)];
+    let connections = || pairs.map(|(from, to)| from.0.table().connection(to.0.own));
+    higher.set_members(only(&lower));
+    until("the higher ID has dialled", || {
+        connections().iter().all(Option::is_some)
+    })
+    .await;
+    let losing = connections().map(Option::unwrap);
+
+    let closed_gate = gate.write().await;
+    let calls = pairs.map(|(from, to)| from.call(to.0.own, Class::Application, "echo".into(), Duration::from_secs(30)));
+    let replace = async {
+        lower.set_members(only(&higher));
+        futures::future::join_all(losing.iter().map(Connection::closed)).await;
+        drop(closed_gate);
+    };
+    let (answers, ()) = tokio::join!(futures::future::join_all(calls), replace);
+    for answer in answers {
+        assert_eq!(answer.unwrap(), "echo");
+    }
+    for mesh in [lower, higher] {
         mesh.close().await;
     }
 }

@@ -352,7 +352,7 @@ impl Membership {
     }
 
     /// Sends an RPC to a node, possibly this one. Both sides limit the size to 1 MiB, and the time to `timeout` or at
-    /// most a minute.
+    /// most a minute. The node may handle it twice if the connection is replaced meanwhile.
     pub async fn call(&self, to: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         if to != self.id() {
             return self.0.mesh.call(to, Class::Application, request, timeout).await;
