@@ -34,7 +34,7 @@ usage: tests/run.sh [--quick | --long] [--list] [--only STAGE [FILTER]]
   --only      run one stage, all stages of a crate, or `lint`; FILTER selects Rust tests by part of their name
   --kernels   run only the guest kernels, with the tests of --long
 Environment: FABRIC_SEED=N repeats the random choices of a run. FABRIC_BIN=DIR and FABRIC_PREVIOUS=DIR name prebuilt binaries
-of this build and of the previous release.
+of this build and of the previous release. FABRIC_LOAD=0.5 halves the load of the soak tests.
 USAGE
 }
 

@@ -18,7 +18,7 @@ from .connections import LongConnections, try_path
 from .events import NEW_INTERFACE_SECONDS, Events
 from .load import Load
 from .recorder import Recorder
-from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, SameHostTenant
+from .tenant import API_HOST, ENCRYPTED, GENEVE, PREFERRED_NODE, VXLAN, NatTenant, Path, SameHostTenant
 from .vlan import VlanTenant
 
 # A round has every planned event, and ends with the power-off, which takes the last quarter.
@@ -43,7 +43,9 @@ class Soak:
             tenant.learns, tenant.default_policy = True, "allow"
         self.paths = [path for tenant in self.tenants for path in tenant.paths()]
         self.recorder = Recorder(self.tenants)
-        self.load = Load(self.recorder, self.paths)
+        server, client = (tenant.outside for tenant in self.nat_tenants[:2])
+        control = Path(self.nat_tenants[0].name, "control", client, server.addresses[0], server=server)
+        self.load = Load(self.recorder, self.paths, control, arguments.load)
         self.connections = LongConnections(self.recorder, self.paths)
         self.events = events(self.random, self.recorder, self.load, self.connections, self.nat_tenants, vlan_tenant)
         self.load_seconds, self.recovers = 0, arguments.recover
@@ -155,7 +157,7 @@ async def main(seed, arguments):
     usage = [json.dumps(phase.usage) for phase in soak.recorder.phases if phase.usage]
     (aio.KEPT_LOGS / "usage.log").write_text("\n".join(usage))
     soak.recorder.log(f"done with FABRIC_SEED={seed}")
-    return checks.report(soak.recorder, soak.load.rates, soak.load_seconds, soak.omitted_checks(), errors)
+    return checks.report(soak.recorder, soak.load, soak.load_seconds, soak.omitted_checks(), errors)
 
 
 def describe(error):
@@ -188,6 +190,10 @@ if __name__ == "__main__":
     parser.add_argument("--no-bulk", dest="bulk", action="store_false", help="omit the 100,000 idle connections")
     help_text = "repeat only this event until the final power-off; may be given several times"
     parser.add_argument("--event", action="append", default=[], metavar="NAME", help=help_text)
+    help_text = "factor for the steady HTTP and DNS rates (default: FABRIC_LOAD, or 1)"
+    parser.add_argument("--load", type=float, default=os.environ.get("FABRIC_LOAD", "1"), help=help_text)
     arguments = parser.parse_args()
+    if not 0.1 <= arguments.load <= 10:
+        parser.error("the load must be between 0.1 and 10")
     prepare_process()
     sys.exit(not asyncio.run(main(int(os.environ.get("FABRIC_SEED", 0)), arguments)))

@@ -27,7 +27,7 @@ GROWTH_ALLOWANCES = {"RSS": 4, "conntrack": 1000, "SNAT": 2048}
 DETAILS_PER_EVENT = 16
 
 
-def report(recorder, rates, seconds, omitted, errors):
+def report(recorder, load, seconds, omitted, errors):
     """Prints what was excused, every check and the summary line, and returns whether all passed."""
     recorder.judge()
     checks, skipped = [("the schedule runs to its end", errors)], []
@@ -43,7 +43,7 @@ def report(recorder, rates, seconds, omitted, errors):
         checks.append(("no packet is dropped", unexcused(recorder, recorder.drops)))
         print("excused, by event:", *excused_by_event(recorder.excused), sep="\n  ")
     if not errors:
-        checks.append(achieved_rates(recorder, rates, seconds))
+        checks.append(achieved_rates(recorder, load, seconds))
         samples = [phase.usage for phase in recorder.phases if phase.usage]
         if len(samples) < LEVELLING_SAMPLES:
             skipped.append("memory and table use level off")
@@ -92,13 +92,15 @@ def by_event(recorder, found):
     return lines
 
 
-def achieved_rates(recorder, rates, seconds):
+def achieved_rates(recorder, load, seconds):
     totals, problems = Counter(), []
-    for (kind, path), nominal in rates.items():
+    for (kind, path), nominal in load.rates.items():
         achieved = recorder.successes[kind, path] / seconds
         totals[kind] += achieved
         if achieved < MIN_RATE_SHARE * nominal:
             problems.append(f"{kind} on {path}: {achieved:.2f} of {nominal:.2f} per second")
+            if path == load.control:
+                problems.insert(0, "this machine is too slow for the load, even without Fabric; lower FABRIC_LOAD")
     summary = ", ".join(f"{kind} {rate:.1f}/s" for kind, rate in totals.items())
     return f"every client reaches {MIN_RATE_SHARE:.0%} of its rate ({summary})", problems
 

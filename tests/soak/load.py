@@ -32,17 +32,18 @@ initial-interval 2; backoff-cutoff 2;
 
 
 class Load:
-    def __init__(self, recorder, paths):
-        self.recorder, self.paths = recorder, paths
+    def __init__(self, recorder, paths, control, share):
+        """`control` is a path that does not cross Fabric, and `share` scales the steady rates."""
+        self.recorder, self.paths, self.control, self.share = recorder, paths, control, share
         # Nominal exchanges per second, by (kind, path).
         self.rates = {}
 
     def generators(self):
         """Yields coroutines that run until they are cancelled."""
-        total_weight = sum(path.weight for path in self.paths)
+        scale = self.share / sum(path.weight for path in self.paths)
         for path in self.paths:
             for kind, rate in TOTAL_RATES.items():
-                self.rates[kind, path] = rate * path.weight / total_weight
+                self.rates[kind, path] = rate * path.weight * scale
             yield self.fetch_steadily("http", path)
             yield self.resolve(path)
             if path.name in TFTP_PATHS:
@@ -51,6 +52,8 @@ class Load:
             if path.name == "snat" and ":" not in path.address:
                 self.rates["dhcp", path] = 1 / (RENEWAL_INTERVAL + 1)
                 yield self.renew_leases(path)
+        self.rates["http", self.control] = TOTAL_RATES["http"] * self.control.weight * scale
+        yield self.fetch_steadily("http", self.control)
         yield self.burst_periodically()
 
     async def fetch_steadily(self, scheme, path):

@@ -15,6 +15,8 @@ from .tenant import API_HOST
 HEARTBEAT_SECONDS = 0.1
 LOGGED_STALL_SECONDS = 3
 PROBLEMS_LOGGED = 5
+# Counts the retransmission timeouts after which TCP found that the segment was only late.
+UNDONE = "TcpExtTCPLossUndo"
 
 
 @dataclass(eq=False)
@@ -34,6 +36,8 @@ class Recorder:
         self.phases = [Phase("set-up", time.monotonic())]
         self.successes = Counter()
         self.failures, self.drops, self.retransmissions = [], [], []
+        # Only for the timeline.
+        self.undone = []
         self.allowances = []
         # By symptom, the count that no allowance covers; and (phase, cause, kind, count) for the rest.
         self.unexcused, self.excused = {}, []
@@ -114,6 +118,7 @@ class Recorder:
                     counters = machine.counters()
                     current = Counter({(name, machine.name): counters[name] for name in RETRANSMISSIONS})
                     self.retransmissions += self.growth(machine, current)
+                    self.undone += self.growth((machine, UNDONE), Counter({(UNDONE, machine.name): counters[UNDONE]}))
 
     def growth(self, source, current, place=""):
         since, before = self.previous.get(source, (self.phases[-1].started, Counter()))
@@ -129,7 +134,8 @@ class Recorder:
 
     def timeline(self):
         """Every symptom, excused or not, in the order of time."""
-        for symptom in sorted([*self.failures, *self.drops, *self.retransmissions], key=lambda each: each.start):
+        symptoms = [*self.failures, *self.drops, *self.retransmissions, *self.undone]
+        for symptom in sorted(symptoms, key=lambda each: each.start):
             window = f"{self.elapsed(symptom.start):.1f}-{self.elapsed(symptom.end):.1f} s"
             yield f"{window} {self.phase_at(symptom.start).event}: {symptom.count} {symptom.description}\n"
 
