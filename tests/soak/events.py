@@ -124,7 +124,7 @@ class Events:
         destination = random.choice([host for host in OTHER_HOSTS if host != parent.host])
         self.recorder.log(f"  {parent.name} from {parent.host} to {destination}")
         self.allow_new_interface(parent)
-        cutover, known = await parent.migrate(destination)
+        cutover, known = await parent.migrate(destination, subports)
         self.recorder.log(f"  {parent.name} moved in {known - cutover:.1f} s")
         for guest in parent, *subports:
             addresses = [target(tenant.name, address) for address in tenant.addresses_of(guest)]

@@ -88,7 +88,7 @@ class Guest(Machine):
     async def endpoint_command(self, host, action):
         await aio.fabricctl(host, f"endpoint {action} {self.domain}/{self.endpoint} --interface {self.tap}")
 
-    async def migrate(self, destination):
+    async def migrate(self, destination, subports):
         """Returns the times of the cutover and of the moment when all hosts know of it."""
         source = self.host
         await self.add_tap(destination)
@@ -99,6 +99,9 @@ class Guest(Machine):
             await aio.fabricctl(destination, "status --wait")
         else:
             await self.endpoint_command(destination, "attach --standby")
+        # Subports follow their parent a moment later, during what would be QEMU's copying of the memory.
+        for subport in subports:
+            await aio.eventually(f"{subport.name} is on standby", lambda each=subport: each.is_standby_on(destination))
         cutover = time.monotonic()
         unplug, plug = f"link set {self.tap}-{source} nomaster", f"link set {self.tap}-{destination} master {self.tap}"
         await aio.ip(HYPERVISOR, unplug, plug)
@@ -122,6 +125,11 @@ class Guest(Machine):
     async def has_port_on(self, host):
         return self.tap in (await aio.fabricctl(host, "status")).split()
 
+    async def is_standby_on(self, host):
+        return host in (await self.status(host)).get("standby", [])
+
     async def is_seen_by(self, host):
-        status = (await aio.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]
-        return (status.get("attachment") or {}).get("name") == self.host
+        return ((await self.status(host)).get("attachment") or {}).get("name") == self.host
+
+    async def status(self, host):
+        return (await aio.query(host, f"get endpoint {self.domain}/{self.endpoint}"))["status"]
