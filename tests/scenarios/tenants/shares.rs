@@ -195,15 +195,16 @@ fn connections(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
 
 /// More requests than the daemon handles at once, whose bodies never arrive.
 fn requests(hog: &Hog<'_>) -> Result<Box<dyn Any>> {
-    let urls = "https://192.0.2.1:7791/v1/apply?[1-44]";
-    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate \
+    let urls = "https://192.0.2.1:7791/v1/apply?[1-88]";
+    let options = "-q -sk --noproxy * --cert user.pem -Z --parallel-immediate --parallel-max 88 \
         --retry 30 --retry-all-errors --retry-delay 1 -d {} -H Content-Length:99";
     // Handshakes are limited per client address. From only one, requests would time out as fast as they connect.
+    // From many, a debug build on a busy machine would finish none of the handshakes within their timeout.
     let start = |host| {
         let arguments = format!("{options} --interface 127.0.0.{host} {urls}");
         Running::start(hog.shell.command("curl", &arguments))
     };
-    let curls = (2..8).map(start).collect::<Result<Vec<_>>>()?;
+    let curls = (2..5).map(start).collect::<Result<Vec<_>>>()?;
     eventually("the user is refused", || {
         ensure!(hog.shell.ok("get domains").is_err(), "it has a connection left");
         Ok(())
