@@ -2,7 +2,10 @@
 
 import json
 import re
+import select
 import socket
+from contextlib import ExitStack
+from itertools import count
 from random import Random
 
 from gateway import (
@@ -18,7 +21,7 @@ from gateway import (
     dual_stack,
     links,
 )
-from traffic import PAYLOAD, PORT, Connection, exchange, exchange_datagrams, repeating
+from traffic import PAYLOAD, PORT, Connection, exchange, exchange_datagrams, readable, repeating
 
 import lab
 from lab import eventually
@@ -89,6 +92,37 @@ class Gateway(Case):
                 client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
                 client.settimeout(lab.DEADLINE)
                 self.assertRaises(ConnectionResetError, client.recv, 1)
+
+    def test_first_replies_reach_the_former_holder_of_a_floating_ip(self):
+        """About half of the replies arrive at a node that has seen no packet of their flow."""
+
+        def give_to(holder):
+            specs = [dict(gateway="out", address=address, endpoint=holder) for address in FLOATING]
+            lab.apply(self.site.name, ("FloatingIP", "ipv4", specs[0]), ("FloatingIP", "ipv6", specs[1]))
+
+        def lost_replies(former, new):
+            give_to(former)
+            with ExitStack() as stack:
+                requests = []
+                for path in dual_stack("floating-out", self.site.namespace(former), REMOTE, FLOATING) * 32:
+                    client = stack.enter_context(path.connect(socket.SOCK_DGRAM, next(ports)))
+                    client.send(PAYLOAD)
+                    server = readable(self.site.servers.udp, path)
+                    requests.append((client, server, server.recvfrom(len(PAYLOAD))[1]))
+                give_to(new)
+                for _, server, peer in requests:
+                    server.sendto(PAYLOAD, peer)
+                # The former holder is asked for these flows too, and must return them.
+                self.assert_works(dual_stack("floating-in", "remote", FLOATING, REMOTE), flows=4)
+                self.assert_works(dual_stack("floating-out", self.site.namespace(new), REMOTE, FLOATING), flows=4)
+                return len(requests) - len(select.select([client for client, *_ in requests], [], [], 0)[0])
+
+        self.addCleanup(give_to, "floating")
+        # Below the ephemeral ports, so that no other flow has the same tuple.
+        ports = count(10000)
+        # A loaded machine may take longer for the apply than the former holder is asked.
+        eventually(lambda: lost_replies("floating", "local"), 0)
+        eventually(lambda: lost_replies("local", "floating"), 0)
 
     def test_unused_pool_address_is_dropped(self):
         self.assert_dropped("no_translation", "remote", ["203.0.113.30", "2001:db8:e:1::30"])

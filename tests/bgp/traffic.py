@@ -27,11 +27,13 @@ class Path:
     def __str__(self):
         return f"{self.name} from {self.client} to {self.address}"
 
-    def connect(self, kind):
+    def connect(self, kind, source_port=0):
         with lab.inside(self.client):
             sock = socket.socket(socket.AF_INET6 if ":" in self.address else socket.AF_INET, kind)
         sock.settimeout(TIMEOUT)
         try:
+            if source_port:
+                sock.bind(("", source_port))
             sock.connect((self.address, PORT))
         except OSError as error:
             sock.close()

@@ -36,7 +36,7 @@ layouts! {
     }
 
     /// Value of `STATION_CHOICES`, keyed by a connection's inbound tuple: the FDB entry of the endpoint whose packets
-    /// the gateway node saw last.
+    /// the gateway node saw last. Under a key with only a domain and a destination, it is that floating IP's former holder.
     StationChoice {
         /// VNI 0 if the backend is lost. After a failed search, the MAC address identifies the segment that caused it.
         station: StationKey,

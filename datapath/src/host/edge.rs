@@ -14,6 +14,7 @@ use overlay::name::DomainName;
 use tracing::warn;
 
 use super::datapath::Datapath;
+use super::floating::former_holders;
 use crate::bpf::attach::Hook;
 use crate::bpf::resizable::Usage;
 use crate::diff::edge::diff;
@@ -173,8 +174,13 @@ impl Datapath {
 
     fn write_edge(&mut self, domain: &DomainName, lowered: &Arc<LoweredEdge>) -> Result<usize, Error> {
         // Freeing a large edge would delay the write.
-        let _previous = self.edges.domains.insert(domain.clone(), lowered.clone());
+        let previous = self.edges.domains.insert(domain.clone(), lowered.clone());
         self.edges.shared.set(lowered);
+        if let Some(previous) = &previous
+            && let Err(stopped) = self.state.maps.station_choices.put(&former_holders(previous, lowered))
+        {
+            warn!(%domain, error = %stopped.error, "replies in flight to a moved floating IP may be lost");
+        }
         let written = self.state.maps.write_edge(lowered, &mut self.state.installed);
         self.state.needs_read_back |= matches!(&written, Err(error) if !matches!(error, Error::Full { .. }));
         written

@@ -7,6 +7,7 @@ pub(crate) mod drift;
 pub(crate) mod edge;
 mod encryption;
 mod evpn;
+mod floating;
 mod former_ports;
 pub(crate) mod functions;
 mod host_addresses;

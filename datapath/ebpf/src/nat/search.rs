@@ -13,7 +13,7 @@ use datapath_common::gateway::{
     EXTERNAL_FLOATING, EXTERNAL_SERVICE, External, FRAME_RETURNED, FRAME_SEARCH, TRANSIT_IN,
 };
 use datapath_common::nat::{SEARCH_FAILURES, StationChoice};
-use datapath_common::{HERE, LIMIT_SEARCH, Reason};
+use datapath_common::{ConnectionKey, HERE, LIMIT_SEARCH, Reason};
 
 use super::{stale, transit};
 use crate::base::entry;
@@ -28,6 +28,9 @@ use crate::conntrack::{connection, limit};
 
 /// Milliseconds for which an active flow stays with a floating IP's former holder. Cached flows refresh them once per tick.
 const HOLDER_TIME: u32 = 3000;
+/// Milliseconds after a floating IP's move in which its former holder is asked for flows that this node has not seen. They are
+/// few, because those flows are lost if its host has failed unnoticed.
+const MOVE_TIME: u32 = 1000;
 /// Milliseconds within which failed searches count as one.
 const FAILURE_GAP: u32 = 150;
 /// Milliseconds for which a connection counts as lost without another search. Its tuple may return through another node.
@@ -59,20 +62,39 @@ pub fn learn(walk: &mut Walk, source: &External) {
     }
 }
 
-/// Sends a packet for a floating IP to its former holder, if the flow is still active there.
+/// Sends a packet for a floating IP to its former holder, if the flow may still be active there.
 #[inline(never)]
 pub fn to_former_holder(walk: &mut Walk, external: &External) -> bool {
     !walk.is_syn()
-        && entry::station_choice(&walk.nat.subject).is_some_and(|it| {
-            elapsed(it.seen, walk.milliseconds()) < HOLDER_TIME
-                && !owner::has(
-                    it.station.vni,
-                    &external.inner,
-                    walk.ip.v4(),
-                    mac_words(&it.station.mac),
-                )
-                && to_learned(walk, it, 0)
+        && likely_holder(walk).is_some_and(|it| {
+            !owner::has(
+                it.station.vni,
+                &external.inner,
+                walk.ip.v4(),
+                mac_words(&it.station.mac),
+            ) && to_learned(walk, it, 0)
         })
+}
+
+/// The recent sender of the flow's outbound packets or, without one, the endpoint that has just lost the address.
+#[inline(never)]
+fn likely_holder(walk: &mut Walk) -> Option<&'static StationChoice> {
+    let now = walk.milliseconds();
+    if let Some(sender) = entry::station_choice(&walk.nat.subject).filter(|it| elapsed(it.seen, now) < HOLDER_TIME) {
+        return Some(sender);
+    }
+    let former = last_move(walk).filter(|it| now.wrapping_sub(it.seen) < MOVE_TIME)?;
+    walk.cache = false;
+    Some(former)
+}
+
+/// The daemon's record of the last move of the packet's floating IP.
+#[inline(never)]
+fn last_move(walk: &mut Walk) -> Option<&'static StationChoice> {
+    copy(&mut walk.nat.key, &ConnectionKey::ZERO);
+    walk.nat.key.domain = walk.owner.domain;
+    copy(&mut walk.nat.key.destination, &walk.nat.subject.destination);
+    entry::station_choice(&walk.nat.key)
 }
 
 /// Forgets the previous connection of a SYN's tuple. Its SYN-ACK may leave through another node and teach this one nothing.
@@ -200,7 +222,7 @@ pub fn forget_holder(walk: &mut Walk) -> bool {
     match STATION_CHOICES.get_ptr_mut(&walk.nat.subject) {
         // SAFETY: one word of the kernel's entry. If it has been recycled, another flow is learned again.
         Some(choice) => unsafe { (*choice).seen = walk.milliseconds().wrapping_sub(HOLDER_TIME) },
-        None => return false,
+        None => return last_move(walk).is_some(),
     }
     true
 }
