@@ -274,8 +274,7 @@ mod tests {
         /// A minority of wrong clocks never makes a correct clock appear skewed.
         #[test]
         fn minority_of_wrong_clocks_is_outvoted(right in 1_usize..8, wrong in prop::collection::vec(any::<i32>(), 0..8)) {
-            prop_assume!(wrong.len() <= right);
-            let mut differ: Vec<i64> = wrong.into_iter().map(i64::from).collect();
+            let mut differ: Vec<i64> = wrong.into_iter().take(right).map(i64::from).collect();
             differ.extend(std::iter::repeat_n(0, right - 1));
             prop_assert_eq!(skew_of(&differ, 0), None);
         }
