@@ -88,7 +88,7 @@ impl AcceptorState {
         if version <= now.version() {
             return Reply::Further(chain.since(version.saturating_sub(1)));
         }
-        // The ledger can be ahead of the chain if it reached the disk and the chain did not.
+        // The ledger can be ahead of the chain if an earlier release stored it without the chain.
         let next = now.version().saturating_add(1);
         if version > next || self.version > next {
             return Reply::Behind(now.version());

@@ -171,4 +171,4 @@ fn encoded(value: &impl Serialize) -> Vec<u8> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -2,6 +2,7 @@
 
 pub(crate) mod anchors;
 pub(crate) mod capacity;
+pub(crate) mod config_store;
 pub(crate) mod handover;
 pub(crate) mod maintenance;
 pub(crate) mod own_record;

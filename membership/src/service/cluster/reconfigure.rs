@@ -1,4 +1,4 @@
-//! Proposes, accepts and stores cluster configuration changes.
+//! Proposes and accepts cluster configuration changes.
 //!
 //! A committed change is sent to the other anchors immediately. The maintenance task publishes it to all nodes as a
 //! fact.
@@ -13,10 +13,10 @@ use futures::stream::FuturesUnordered;
 use rand::Rng as _;
 use tokio::time::Instant;
 
-use super::{handover, quorum_guard, removal};
+use super::{config_store, handover, quorum_guard, removal};
 use crate::consensus::config_change::{
-    AcceptorState, Ballot, Chain, ClusterConfig, ConfigAction, DecidedChange, InvalidChange, MergeOutcome, Proposal,
-    ProposerAction, Reply, Request as Asked, StoredChain,
+    Ballot, Chain, ClusterConfig, ConfigAction, DecidedChange, InvalidChange, MergeOutcome, Proposal, ProposerAction,
+    Reply, Request as Asked, StoredChain,
 };
 use crate::id::{NodeId, Scope};
 use crate::mesh::Mesh;
@@ -28,14 +28,10 @@ use crate::service::ca::authority;
 use crate::service::rpc::{self, HANDOVER_PENDING, Request};
 use crate::service::shared::disk::{Disk, DiskError};
 use crate::service::shared::state::{Command, State};
+use crate::store::Store;
 use crate::store::data_dir::NodeFiles;
-use crate::store::{Store, StoreError};
 use crate::wallclock;
 
-/// Store table and keys for the configuration chain and this anchor's Paxos state.
-const TABLE: &str = "decrees";
-const CHAIN: &[u8] = b"chain";
-const ACCEPTOR_STATE: &[u8] = b"ledger";
 /// Overall timeout for a proposal, including retries after competing proposals.
 const DECIDE_DEADLINE: Duration = Duration::from_secs(20);
 /// Delay between retries, and the maximum random backoff after a competing higher ballot.
@@ -123,7 +119,7 @@ impl From<DiskError> for ConfigChangeError {
 /// configuration changes, derives the initial configuration.
 pub(crate) async fn load(disk: &Disk, files: &NodeFiles, replica: &Replica) -> Result<Chain, String> {
     let kept = disk
-        .run(|store| read(store, CHAIN))
+        .run(config_store::read_chain)
         .await
         .map_err(|error| error.to_string())?;
     let kept: Option<StoredChain> = kept.or_else(|| files.bootstrap.decrees.clone());
@@ -147,37 +143,12 @@ pub(crate) async fn load(disk: &Disk, files: &NodeFiles, replica: &Replica) -> R
     config.map(Chain::new).ok_or_else(unknown)
 }
 
-fn read<T: serde::de::DeserializeOwned>(store: &Store, key: &[u8]) -> Result<Option<T>, StoreError> {
-    let Some(bytes) = store.get(TABLE, key)? else {
-        return Ok(None);
-    };
-    let read = postcard::from_bytes(&bytes).map_err(|error| StoreError::Damaged(format!("decrees: {error}")))?;
-    Ok(Some(read))
-}
-
-fn write(store: &Store, key: &[u8], value: &impl serde::Serialize) -> Result<(), StoreError> {
-    let bytes = postcard::to_stdvec(value).map_err(|error| StoreError::Damaged(format!("decrees: {error}")))?;
-    store.put(TABLE, key, &bytes)
-}
-
-pub(crate) fn write_chain(store: &Store, chain: &StoredChain) -> Result<(), StoreError> {
-    write(store, CHAIN, chain)
-}
-
-pub(crate) fn read_acceptor(store: &Store) -> Result<AcceptorState, StoreError> {
-    Ok(read(store, ACCEPTOR_STATE)?.unwrap_or_default())
-}
-
-pub(crate) fn write_acceptor(store: &Store, acceptor: &AcceptorState) -> Result<(), StoreError> {
-    write(store, ACCEPTOR_STATE, acceptor)
-}
-
 /// Syncs the configuration chain to disk. It is read on the store thread, so that it cannot overwrite a later one.
 pub(crate) async fn persist(state: &Arc<State>) -> Result<(), DiskError> {
     let shared = state.clone();
     let write = move |store: &Store| {
         let chain = shared.roster().chain().to_stored();
-        write_chain(store, &chain)
+        config_store::write_chain(store, &chain)
     };
     state.disk.run(write).await
 }
@@ -216,16 +187,8 @@ pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> 
         if changes_list(&holder, &request) && handover::granting_list(&holder).is_none() {
             return Ok(Reply::Refused(HANDOVER_PENDING.to_owned()));
         }
-        let mut ledger = read_acceptor(store)?;
-        let before = ledger.clone();
-        let answer = {
-            let roster = holder.roster();
-            ledger.handle(roster.chain(), &holder.key, from, &request)
-        };
-        if ledger != before {
-            write_acceptor(store, &ledger)?;
-        }
-        Ok(answer)
+        let chain = holder.roster().chain().clone();
+        config_store::vote(store, &chain, &holder.key, from, &request)
     };
     state.disk.run(answered).await.map_err(|error| error.to_string())
 }

@@ -14,7 +14,7 @@ use crate::consensus::config_change::{AcceptorState, DecidedChange};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
 use crate::service::StartError;
-use crate::service::cluster::{handover, reconfigure};
+use crate::service::cluster::{config_store, handover, reconfigure};
 use crate::service::rpc::{self, Request};
 use crate::service::shared::state::State;
 use crate::store::{Store, StoreError};
@@ -76,7 +76,7 @@ pub(crate) async fn serve_votes(state: &State) -> Result<Option<Votes>, String> 
     }
     let acceptor = state
         .disk
-        .run(reconfigure::read_acceptor)
+        .run(config_store::read_acceptor)
         .await
         .map_err(|error| error.to_string())?;
     Ok(Some(Votes {
@@ -133,7 +133,8 @@ pub(super) fn suspend_voting(state: &State, store: &Store) -> Result<(), StoreEr
 }
 
 pub(super) fn resume_voting(state: &State, store: &Store, acceptor: &AcceptorState) -> Result<(), StoreError> {
-    reconfigure::write_acceptor(store, acceptor)?;
+    let chain = state.roster().chain().clone();
+    config_store::write_acceptor(store, &chain, acceptor)?;
     store.delete(TABLE, VOTES_LOST)?;
     state.votes_lost.store(false, Ordering::SeqCst);
     Ok(())

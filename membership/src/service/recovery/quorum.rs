@@ -17,7 +17,7 @@ use crate::join::token::Token;
 use crate::pki::Authority;
 use crate::pki::identity::NodeKey;
 use crate::service::ca::{authority, renewal};
-use crate::service::cluster::{handover, maintenance, reconfigure, removal};
+use crate::service::cluster::{config_store, handover, maintenance, removal};
 use crate::service::shared::state::{Command, State, lock};
 use crate::service::{Membership, SetupError, setup};
 use crate::store::data_dir::{AuthorityFiles, Bootstrap};
@@ -216,7 +216,7 @@ impl Replacement {
             state.add_authority(authority::restore_stored(self.bootstrap.cluster.id, files));
         }
         handover::install_ledger(state, store, &self.ledger, self.chain.current().recovered_at())?;
-        reconfigure::write_chain(store, &self.chain.to_stored())?;
+        config_store::write_chain(store, &self.chain.to_stored())?;
         state.roster().replace(self.bootstrap, self.chain);
         state.set_superseded(None);
         match has_lost_votes {

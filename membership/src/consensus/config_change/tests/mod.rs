@@ -12,7 +12,7 @@ use super::*;
 use crate::record::node::{Anchors, Cluster};
 use crate::sim::fixture::Host;
 
-pub(super) fn initial_config(hosts: &[&Host]) -> ClusterConfig {
+pub(crate) fn initial_config(hosts: &[&Host]) -> ClusterConfig {
     let keys: BTreeMap<NodeId, [u8; 32]> = hosts.iter().map(|host| (host.id(), host.public())).collect();
     let cluster = Cluster {
         id: ClusterId::from_random([1; 16]),
@@ -33,11 +33,11 @@ pub(super) fn removal_of(host: &Host, cut: u64) -> Removal {
     }
 }
 
-fn ballot(round: u64, by: &Host) -> Ballot {
+pub(crate) fn ballot(round: u64, by: &Host) -> Ballot {
     Ballot { round, by: by.id() }
 }
 
-fn decided_change(change: ConfigChange, ballot: Ballot, by: &[&Host]) -> DecidedChange {
+pub(crate) fn decided_change(change: ConfigChange, ballot: Ballot, by: &[&Host]) -> DecidedChange {
     DecidedChange {
         seals: by
             .iter()

@@ -149,7 +149,12 @@ impl World {
                 if let Request::Learn(steps) = &request {
                     anchor.chain.merge(steps);
                 }
+                let before = anchor.ledger.clone();
                 let answer = anchor.ledger.handle(&anchor.chain, &anchor.host, from, &request);
+                // Like the service, store the chain with each vote.
+                if anchor.ledger != before {
+                    anchor.stored = anchor.chain.to_stored();
+                }
                 self.in_flight.push((to, from, Message::Reply(answer)));
             }
             Message::Reply(answer) => self.handle_reply(at, from, answer),
