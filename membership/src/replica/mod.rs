@@ -155,6 +155,9 @@ struct ScopeState {
     /// For each node, the write counter up to which all members have confirmed its writes. A write up to that counter
     /// that is not stored here is obsolete.
     floor: VersionVector,
+    /// The objects that lost a version to a node's removal. `floor` does not apply to them, because what that version
+    /// replaced is current again.
+    reverted: BTreeSet<Key>,
     /// The number of stored versions that delete an object.
     tombstones: usize,
     sums: Sums,
@@ -544,7 +547,10 @@ impl Replica {
             }
             state.tombstones += after.as_ref().map_or(0, Siblings::tombstones);
             state.tombstones -= held.as_ref().map_or(0, Siblings::tombstones);
-            state.intents.extend(after.map(|after| (key.clone(), after)));
+            match after {
+                Some(after) => drop(state.intents.insert(key.clone(), after)),
+                None => drop(state.reverted.remove(key)),
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Change, IntentChange, Replica};
+use super::{Change, IntentChange, Replica, gc};
 use crate::consensus::config_change::{ClusterConfig, Removal};
 use crate::id::{NodeId, Scope};
 use crate::record::batch::IntentBatch;
@@ -139,6 +139,10 @@ impl Replica {
             removed: removed.collect(),
         });
         self.apply(&dropped);
+        if let Some(state) = self.scopes.get_mut(scope) {
+            let keys = invalidated.iter().map(|version| version.value().key.clone());
+            state.reverted.extend(keys);
+        }
         let covered = self.replaced_only_by(scope, invalidated, past);
         // The past versions need no signature check: they were verified when they first arrived.
         let back = IntentBatch::new(scope.clone(), covered).ok();
@@ -160,7 +164,19 @@ impl Replica {
             by_key.entry(&replaced.version.value().key).or_default().push(replaced);
         }
         let (mut known, mut back): (BTreeSet<Digest>, _) = (BTreeSet::new(), Vec::new());
-        let mut covering: Vec<&Signed<Intent>> = invalidated.iter().collect();
+        let mut confirmed = VersionVector::default();
+        for seen in gc::members(self)
+            .into_iter()
+            .filter_map(|member| gc::seen(self, scope, member))
+        {
+            confirmed.join(&seen.seen());
+        }
+        // A member that has collected a tombstone refuses the deleted version, so no other member may restore it.
+        let may_be_collected = |version: &Intent| version.body.is_none() && confirmed.contains(version.dot);
+        let mut covering: Vec<&Signed<Intent>> = invalidated
+            .iter()
+            .filter(|version| !may_be_collected(version.value()))
+            .collect();
         while let Some(by) = covering.pop() {
             let of = by_key.get(&by.value().key).map(Vec::as_slice).unwrap_or_default();
             let counts = |version: &Intent| !self.is_invalidated(version.dot);
@@ -174,8 +190,7 @@ impl Replica {
                 }
                 if !counts(version.value()) {
                     covering.push(version);
-                } else if !self.is_obsolete(scope, version.value()) && !of.iter().copied().any(|other| replaces(&other))
-                {
+                } else if !of.iter().copied().any(|other| replaces(&other)) {
                     back.push(version.clone());
                 }
             }
@@ -316,6 +331,47 @@ mod tests {
         replica.merge(&batches(&out, &stays)[6]).unwrap();
         assert_eq!(shown(&replica, "b").as_deref(), Some("over it"));
         assert_eq!(replica.highest_counter(out.id()), 50);
+    }
+
+    /// A replica in which `out` has overwritten `b`, and all members have since confirmed the earlier writes. Also
+    /// returns the overwritten version.
+    fn overwritten_and_confirmed(out: &Host, stays: &Host) -> (Replica, Replaced) {
+        let (scope, mut replica) = (domain("red"), Replica::default());
+        let stored = |replica: &Replica| {
+            let siblings = replica.intent(&scope, &Key::new("K", "b")).unwrap();
+            siblings.versions().next().unwrap().clone()
+        };
+        stays.write_intents(&mut replica, &scope, 5, vec![write("b", Some("first"))]);
+        let version = stored(&replica);
+        out.write_intents(&mut replica, &scope, 90, vec![write("b", Some("void"))]);
+        let at = stored(&replica).value().stamp;
+        replica.set_floor(&scope, replica.seen(&scope));
+        assert!(replica.is_obsolete(&scope, version.value()));
+        (replica, Replaced { version, at })
+    }
+
+    #[test]
+    fn version_below_the_floor_is_restored_from_the_history() {
+        let (out, stays) = (Host::new(1), Host::new(2));
+        let (mut replica, replaced) = overwritten_and_confirmed(&out, &stays);
+        replica.remove(&removal(&out, 0), &[replaced]);
+        assert_eq!(shown(&replica, "b").as_deref(), Some("first"));
+    }
+
+    #[test]
+    fn version_below_the_floor_is_accepted_from_peers_until_the_object_is_collected() {
+        let (out, stays, scope) = (Host::new(1), Host::new(2), domain("red"));
+        let (mut replica, Replaced { version, .. }) = overwritten_and_confirmed(&out, &stays);
+        replica.remove(&removal(&out, 0), &[]);
+        assert!(!replica.is_obsolete(&scope, version.value()));
+
+        let pulled = IntentBatch::new(scope.clone(), vec![version.clone()]).unwrap();
+        replica.merge(&Batch::Intents(pulled)).unwrap();
+        stays.write_intents(&mut replica, &scope, 99, vec![write("b", None)]);
+        replica.set_floor(&scope, replica.seen(&scope));
+        let collected = replica.collectable(&scope).unwrap();
+        replica.apply(&Change::Intents(collected));
+        assert!(replica.is_obsolete(&scope, version.value()));
     }
 
     #[test]

@@ -129,7 +129,8 @@ impl Replica {
     /// Whether an object version that is not stored here is obsolete. It is if all members have confirmed its writer's
     /// writes up to it, because it must then have been superseded or garbage-collected.
     pub(crate) fn is_obsolete(&self, scope: &Scope, version: &Intent) -> bool {
-        self.floor(scope).is_some_and(|floor| floor.contains(version.dot))
+        let state = self.scopes.get(scope);
+        state.is_some_and(|state| state.floor.contains(version.dot) && !state.reverted.contains(&version.key))
     }
 
     /// The change that garbage-collects the object deletions that all members have confirmed. `None` if there are none.

@@ -6,7 +6,7 @@ use super::agreement::includes;
 use super::seeds::default_profile;
 use super::*;
 use crate::consensus::config_change::Removal;
-use crate::sim::fixture::domain;
+use crate::sim::fixture::{domain, write};
 use crate::sim::seeds;
 
 /// A node that was removed.
@@ -261,4 +261,37 @@ fn removal_with_zero_cutoff_invalidates_all_writes_of_the_node() {
         assert_eq!(world.count_invalidated(), 0, "seed {seed}");
     }
     assert!(voided > 0, "no write was invalidated");
+}
+
+/// Node 0 creates an object and node 4 deletes it. Node 4's writes are invalidated after `collected` of the other nodes
+/// have collected the tombstone. Returns whether the object exists once the nodes have converged.
+fn survives_invalidated_deletion(collected: usize) -> bool {
+    let faults = FaultProfile {
+        nodes: 5,
+        duration: Duration::ZERO,
+        ..default_profile(0)
+    };
+    let mut world = World::new(0, faults);
+    let red = domain("red");
+    for (node, text) in [(0, Some("1")), (4, None)] {
+        world.advance(Duration::from_secs(1));
+        world.write_objects(node, red.clone(), vec![write("a", text)]).unwrap();
+    }
+    world.advance(Duration::from_secs(1));
+    let has_collected = |node: &&Node| node.sync.replica().tombstones(&red) == 0;
+    while world.nodes[..4].iter().filter(has_collected).count() < collected {
+        assert!(world.now < CONVERGENCE_TIMEOUT, "the tombstone was not collected");
+        world.step();
+    }
+    world.disown(4);
+    world.finish_removal();
+    world.until("no convergence", World::is_converged);
+    let siblings = world.nodes[0].sync.replica().intent(&red, &Key::new("K", "a"));
+    siblings.is_some_and(|siblings| siblings.visible().body.is_some())
+}
+
+#[test]
+fn invalidated_deletion_is_undone_everywhere_or_nowhere() {
+    let survived = [0, 1, 2, 3].map(survives_invalidated_deletion);
+    assert_eq!(survived, [true, false, false, false]);
 }
