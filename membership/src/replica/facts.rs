@@ -109,8 +109,8 @@ pub(crate) fn withdrawn_below_floor<'a>(
     }
 }
 
-/// Returns those of a node's earlier `facts` that its current facts, `held`, have neither republished nor withdrawn.
-/// Skips the node's garbage collection state (`Seen`), which described its disk before the restore.
+/// Returns those of a node's earlier `facts` and withdrawals that its current facts, `held`, have neither repeated nor
+/// superseded. Skips the node's garbage collection state (`Seen`), which described its disk before the restore.
 pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &OriginFacts) -> Vec<&'a Signed<Fact>> {
     let is_forgotten = withdrawn_below_floor(held.head.value(), held.current.values());
     let confirmed = gc::key();
@@ -118,7 +118,8 @@ pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &
         let fact = fact.value();
         let same = held.current.get(&fact.key);
         let is_later = same.is_none_or(|same| same.value().stamp < fact.stamp);
-        fact.body.is_some() && fact.key != confirmed && is_later && !is_forgotten(fact)
+        let has_effect = fact.body.is_some() || same.is_some_and(|same| same.value().body.is_some());
+        has_effect && fact.key != confirmed && is_later && !is_forgotten(fact)
     };
     facts.filter(is_missing).collect()
 }

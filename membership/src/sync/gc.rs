@@ -57,6 +57,8 @@ fn interval_scale(members: &BTreeSet<NodeId>) -> u32 {
 pub(super) struct Shadow {
     peer: NodeId,
     pub(super) replica: Replica,
+    /// Whether the peer had all of its own facts, so that its confirmation describes what it stores.
+    is_confirmed: bool,
 }
 
 impl Replicator {
@@ -297,8 +299,12 @@ impl Replicator {
         if !self.restored_scopes.contains(scope) && !doubted {
             self.shadows.remove(scope);
         } else if !self.shadows.get(scope).is_some_and(alive) {
-            let replica = Replica::default();
-            self.shadows.insert(scope.clone(), Shadow { peer, replica });
+            let shadow = Shadow {
+                peer,
+                replica: Replica::default(),
+                is_confirmed: false,
+            };
+            self.shadows.insert(scope.clone(), shadow);
         }
     }
 
@@ -308,11 +314,24 @@ impl Replicator {
         shadow.map_or(&self.replica, |shadow| &shadow.replica)
     }
 
-    /// Merges the peer's versions into its shadow replica. Returns whether that changed the shadow.
-    pub(super) fn merge_into_shadow(&mut self, scope: &Scope, peer: NodeId, versions: &[Raw]) -> bool {
+    /// Whether the scope is being resynchronised from this peer.
+    pub(super) fn has_shadow(&self, scope: &Scope, peer: NodeId) -> bool {
+        self.shadows.get(scope).is_some_and(|shadow| shadow.peer == peer)
+    }
+
+    /// Merges the peer's versions into its shadow replica. `own_head` is the digest of the head that the peer sent for
+    /// its own facts. Returns whether the shadow changed.
+    pub(super) fn merge_into_shadow(
+        &mut self,
+        scope: &Scope,
+        peer: NodeId,
+        own_head: Option<Digest>,
+        versions: &[Raw],
+    ) -> bool {
         let Some(shadow) = self.shadows.get_mut(scope).filter(|shadow| shadow.peer == peer) else {
             return false;
         };
+        shadow.is_confirmed = own_head == self.replica.origin(scope, peer).map(|held| held.head.digest());
         match IntentBatch::verify(scope.clone(), versions.to_vec(), self.replica.keyring()) {
             Ok(batch) => shadow
                 .replica
@@ -332,7 +351,7 @@ impl Replicator {
         if let Some(shadow) = self.shadows.remove(scope) {
             if shadow.peer != peer {
                 self.shadows.insert(scope.clone(), shadow);
-            } else if self.is_settled_peer(peer, now) && self.may_resync_from(scope, peer) {
+            } else if shadow.is_confirmed && self.is_settled_peer(peer, now) && self.may_resync_from(scope, peer) {
                 let gave_up = self.drop_stale_versions(scope, &shadow.replica, seen.as_ref());
                 if gave_up || self.restored_scopes.contains(scope) {
                     self.reset_confirmation(scope);

@@ -78,10 +78,13 @@ impl Replicator {
                 Item::Intent(version) => versions.push(version),
             }
         }
+        let mut own_head = None;
         for batch in batches {
-            let origin = Signed::<Head>::decode_unverified(batch.head.clone())
-                .ok()
-                .map(|head| head.value().origin);
+            let head = Signed::<Head>::decode_unverified(batch.head.clone()).ok();
+            let origin = head.as_ref().map(|head| head.value().origin);
+            if origin == Some(from) {
+                own_head = head.map(|head| head.digest());
+            }
             match self.receive_facts(from, scope, batch, way) {
                 MergeOutcome::Changed => answered.changed = true,
                 MergeOutcome::Gap => {
@@ -96,7 +99,7 @@ impl Replicator {
                 | MergeOutcome::OverQuota => {}
             }
         }
-        answered.changed |= self.merge_into_shadow(scope, from, &versions);
+        answered.changed |= self.merge_into_shadow(scope, from, own_head, &versions);
         answered.changed |= self.receive_intents(from, scope, versions, way) == MergeOutcome::Changed;
         answered
     }

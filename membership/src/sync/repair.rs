@@ -335,7 +335,9 @@ impl Replicator {
         self.prepare_shadow(&scope, from);
         let unwanted = self.suppressed_heads(&scope, now);
         let held = self.replica_for_pull(&scope, from);
-        let whole = |origin: NodeId| self.full_set_wanted.contains(&(scope.clone(), origin));
+        // The peer's own head shows whether its disk was restored too.
+        let is_source = |origin: NodeId| origin == from && self.has_shadow(&scope, from);
+        let whole = |origin: NodeId| is_source(origin) || self.full_set_wanted.contains(&(scope.clone(), origin));
         let mut vector = response::heads(&self.replica, &scope, whole);
         let asked_whole = self.full_set_wanted.iter().filter(|(of, _)| *of == scope);
         let asked_whole = asked_whole.map(|(_, origin)| *origin).collect();

@@ -4,6 +4,7 @@
 
 use super::seeds::default_profile;
 use super::*;
+use crate::sim::fixture::{domain, write};
 use crate::sim::seeds;
 
 impl World {
@@ -69,7 +70,19 @@ fn concurrent_clones_are_reported_and_do_not_harm_peers() {
         let node = 4;
         let twin = world.start_clone(node);
         let before = world.acknowledged.len();
-        world.advance(Duration::from_secs(40));
+        // Each lost frame of a pull delays the alarm by a 10 s timeout.
+        let rounds_max = if faults.loss > 0.0 { 20 } else { 4 };
+        for round in 1..=rounds_max {
+            // There is no fork until both have written, and random writes reach a node only every 12 s on average.
+            for clone in [node, twin] {
+                let text = format!("{clone} in round {round}");
+                world.write_facts(clone, domain("red"), vec![write("a", Some(&text))]);
+            }
+            world.advance(Duration::from_secs(10));
+            if round >= 4 && !world.alarms.is_empty() {
+                break;
+            }
+        }
         let gone = if seed % 2 == 0 { twin } else { node };
         assert!(world.acknowledged.len() > before + 20);
         let is_it = |alarm: &ReplicationAlarm| matches!(alarm, ReplicationAlarm::Forked { origin, .. } if *origin == world.nodes[node].id);

@@ -196,6 +196,7 @@ struct World {
 
 impl World {
     fn new(seed: u64, weather: FaultProfile) -> Self {
+        println!("seed {seed}: {weather:?}");
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes = (1..=weather.nodes).map(|number| {
             let skew = match number % 3 {
@@ -269,6 +270,8 @@ impl World {
             self.nodes[node].sync.expect_others();
         }
         let life = self.nodes[node].incarnation;
+        // A real connection closes with its process, but here a pull can be answered after the requester has restarted.
+        self.nodes[node].sync.next_id = u64::from(life) << 32;
         self.schedule(0, SimEvent::Tick { node, life });
         self.schedule(50, SimEvent::Flush { node, life });
         if self.faults.dials {
@@ -437,7 +440,11 @@ impl World {
     fn advance(&mut self, time: Duration) {
         let next = self.now + time;
         while self.now < next {
-            self.step();
+            // No event is left once the faults have ended with all nodes down.
+            match self.queue.is_empty() {
+                true => self.now = next,
+                false => self.step(),
+            }
         }
     }
 }

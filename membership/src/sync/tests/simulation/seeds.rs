@@ -51,7 +51,6 @@ fn run(seeds: std::ops::Range<u64>, faults: impl Fn(u64) -> FaultProfile) {
             ..faults(seed)
         };
         let mut world = World::new(seed, faults);
-        println!("seed {seed}: {faults:?}");
         world.run();
         println!(
             "{:?} acks {} counts {:?} {:?}",
@@ -160,10 +159,12 @@ fn converges_after_short_fault_burst_4() {
 /// * 20050, 20069: two nodes collect a tombstone while the others wait for a restored node, which has to confirm a
 ///   writer with an unresolved conflict.
 /// * 100155: a disk restore loses both a write and its deletion, so the checker must not expect the write.
+/// * 3630624995: a restored node loses a withdrawal that only one peer has.
+/// * 3630625424: a restored node resynchronises from a slow peer that has not noticed its own restore.
 /// * 59777: a restored node first meets a peer that also missed its last facts.
 #[test]
 fn regression_seeds_pass() {
-    for seed in [20_050, 20_069] {
+    for seed in [20_050, 20_069, 3_630_624_995, 3_630_625_424] {
         World::new(seed, long_profile(seed)).run();
     }
     let faults = FaultProfile {
