@@ -180,6 +180,8 @@ main() {
         kernel_flags=(--all)
         : "${FABRIC_BIN:=$target/release}"
         export FABRIC_LONG=1 FABRIC_SEED=${FABRIC_SEED:-$SRANDOM} PROPTEST_CASES=${PROPTEST_CASES:-4096}
+        # The limit on discarded cases does not grow with the number of cases by itself.
+        export PROPTEST_MAX_GLOBAL_REJECTS=$((PROPTEST_CASES * 2))
     fi
     export FABRIC_SEED=${FABRIC_SEED:-0} FABRIC_BIN=${FABRIC_BIN:-$target/debug}
     export PROPTEST_RNG_SEED=$FABRIC_SEED
