@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use etherparse::checksum::Sum16BitWords;
 use etherparse::{IpFragOffset, Ipv4Header, Ipv4Options, Ipv6FragmentHeader, Ipv6Header, TcpHeader, UdpHeader};
 
+use super::plan::MTUS;
+
 /// An Ethernet frame with an IP packet.
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
@@ -109,7 +111,8 @@ impl Draft {
         header.ecn = (self.class & 3).try_into().unwrap();
         if let Some(piece) = self.fragment {
             header.identification = piece.number;
-            header.dont_fragment = false;
+            // The model does not fragment, so only fragments that fit every network may lack DF.
+            header.dont_fragment = header.total_len > MTUS[0];
             header.more_fragments = piece.more;
             header.fragment_offset = IpFragOffset::try_new(piece.offset).unwrap();
         }

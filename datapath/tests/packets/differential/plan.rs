@@ -220,7 +220,7 @@ impl Net {
     }
 }
 
-/// The network MTUs to choose from.
+/// The network MTUs to choose from, smallest first.
 pub(crate) const MTUS: [u16; 4] = [1280, 1400, 1430, 1500];
 
 impl Endpoint {
