@@ -303,14 +303,14 @@
 //! This covers ICMP types 3, 11 and 12 and ICMPv6 types 1–4, except in later fragments.
 //!
 //! * E1: The quoted packet, after 8 bytes of ICMP, is unusable → `unrelated`. That is the case if it is shorter than
-//!   20 + 8 bytes (IPv6: 40 + 8), has the wrong version, has an IPv4 header length other than 5, is a later fragment,
-//!   or has an IPv6 extension header. One fragment header directly after the IPv6 header is skipped if 8 bytes follow
-//!   it.
+//!   20 + 8 bytes (IPv6: 40 + 8), has the wrong version, has an IPv4 header length other than 5, or is a later fragment.
+//!   One fragment header directly after the IPv6 header is skipped if 8 bytes follow it.
 //! * E2: The quoted source is not the error's destination → `unrelated`.
 //! * E2a: The sender may use neither the quoted source nor the quoted destination in its own segment (S), so it is
 //!   neither an end of the connection nor a router for one → `unrelated`.
 //! * E3: The quoted tuple matches no live connection of the domain in either direction → `unrelated`. Of quoted ICMP
-//!   packets, only echo requests and replies can match.
+//!   packets, only echo requests and replies can match. Another IPv6 extension header counts as the protocol, so it
+//!   matches nothing.
 //! * E4: Otherwise the error passes. No policy is evaluated, and no conntrack or fragment entry is created or
 //!   refreshed.
 //!

@@ -10,6 +10,7 @@ use super::change::Changed;
 use super::flow::{self, TestPacket};
 use super::functions;
 use super::hosts::{HERE, node};
+use super::plan::MTUS;
 use super::programs::Kernel;
 use super::rng::Rng;
 use super::statistics::Statistics;
@@ -129,9 +130,12 @@ impl<'a> Simulation<'a> {
         })
     }
 
-    /// Whether such a packet can be sent.
+    /// Whether such a packet can be sent. The model does not fragment, so a large IPv4 packet from a workload needs DF.
     pub(crate) fn accepts(&self, sent: &TestPacket) -> bool {
-        self.programs.accepts(&sent.packet)
+        let packet = &sent.packet;
+        let may_be_split =
+            packet.len() > 14 + usize::from(MTUS[0]) && packet[12..14] == [8, 0] && packet[20] & 0x40 == 0;
+        self.programs.accepts(packet) && (!may_be_split || matches!(sent.entrance, Entrance::Underlay))
     }
 
     /// Checks the counters.

@@ -77,15 +77,6 @@ fn v6(quote: &[u8]) -> Option<Quoted> {
         }
         (next, upper) = (fragment.next_header(), upper.get(8..)?);
     }
-    let extension = [
-        IpNumber::IPV6_HEADER_HOP_BY_HOP,
-        IpNumber::IPV6_ROUTE_HEADER,
-        IpNumber::IPV6_FRAGMENTATION_HEADER,
-        IpNumber::IPV6_DESTINATION_OPTIONS,
-    ];
-    if extension.contains(&next) {
-        return None;
-    }
     let upper = upper.get(..UPPER)?;
     let transport = Transport::of(next.0, false, upper)?;
     let ends = (header.source_addr().into(), header.destination_addr().into());
