@@ -333,7 +333,8 @@ impl Membership {
         .await
     }
 
-    /// The members that have been dead for 20 s or more. Empty unless [`Self::may_act_on_liveness`].
+    /// The members that have been dead for 20 s or more, while a quorum of the anchors was not. Empty unless
+    /// [`Self::may_act_on_liveness`].
     #[must_use]
     pub fn absent_members(&self) -> BTreeSet<NodeId> {
         self.0.state.roster().absent(crate::wallclock::monotonic())

@@ -130,10 +130,16 @@ impl Roster {
         self.dead_since = dead.map(|(node, _)| (*node, since(node))).collect();
         let changed = liveness != self.liveness || certain != self.liveness_reliable;
         (self.liveness, self.liveness_reliable) = (liveness, certain);
+        // A node that is cut off sees everyone as dead. It would take their claims as soon as it reaches the anchors again.
+        let anchors = &self.cluster.anchors;
+        let remaining = anchors.nodes.iter().filter(|node| !self.dead_since.contains_key(node));
+        if remaining.count() < anchors.majority() {
+            self.dead_since.clear();
+        }
         changed
     }
 
-    /// The members that have been dead for [`ABSENT_AFTER`]. Empty while liveness is unreliable.
+    /// The members that have been dead for [`ABSENT_AFTER`], while a quorum of the anchors was not. Empty while liveness is unreliable.
     pub(crate) fn absent(&self, now: Instant) -> BTreeSet<NodeId> {
         let is_long = |since: &Instant| self.liveness_reliable && now.duration_since(*since) >= ABSENT_AFTER;
         let absent = self.dead_since.iter().filter(|(_, since)| is_long(since));
@@ -281,6 +287,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::consensus::config_change::tests::initial_config;
     use crate::consensus::config_change::{Ballot, ConfigChange, SignedAccept};
     use crate::id::ClusterId;
     use crate::record::Digest;
@@ -293,6 +300,26 @@ mod tests {
         let (key, body) = change_fact(decided).unwrap();
         let key = Key::new(&key.kind, name);
         Write { key, body: Some(body) }
+    }
+
+    #[test]
+    fn time_cut_off_from_the_anchors_makes_no_member_absent() {
+        let [own, anchor, other] = [1, 2, 3].map(Host::new);
+        let config = initial_config(&[&anchor]);
+        let bootstrap = Bootstrap {
+            cluster: config.cluster(),
+            nodes: Vec::new(),
+            decrees: None,
+        };
+        let mut roster = Roster::new(own.id(), bootstrap, Chain::new(config));
+        let liveness = |of_anchor| BTreeMap::from([(anchor.id(), of_anchor), (other.id(), Liveness::Dead)]);
+        let cut_off = crate::wallclock::monotonic();
+        roster.set_liveness(liveness(Liveness::Dead), true, cut_off);
+        let returned = cut_off + 2 * ABSENT_AFTER;
+        assert_eq!(roster.absent(returned), BTreeSet::new());
+        roster.set_liveness(liveness(Liveness::Live), true, returned);
+        assert_eq!(roster.absent(returned), BTreeSet::new());
+        assert_eq!(roster.absent(returned + ABSENT_AFTER), BTreeSet::from([other.id()]));
     }
 
     /// A member must not be able to hide its own removal by publishing many invalid configuration changes.
