@@ -186,6 +186,7 @@
 //! * T12a: A sanity check fails (M, F, G) → `martian`, `tiny_fragment`, `fragment_state`, `tcp_flags`.
 //! * T13: A frame to a group MAC, or to an unknown MAC in a flooding segment, is copied to local ports. B1, B1a, T20
 //!   and B4 to B6 apply, and a first fragment is recorded → `unrelated`, `destination_address`, `ecn`, `multicast`.
+//!   An empty flood list is reported before T20.
 //! * T14: For a unicast frame without rules, only T15 to T17, T20 (if it is IP) and T21 apply.
 //! * T15: The inner destination MAC is the router's → `not_here`.
 //! * T16: The inner destination MAC is not in the FDB → `unknown_destination`.

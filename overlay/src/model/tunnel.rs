@@ -217,6 +217,9 @@ impl Arrival<'_> {
         asked: PolicyInput<'_>,
     ) -> Result<Verdict, Reason> {
         let segment = self.segment().ok_or(Reason::UnknownVni)?;
+        if segment.members.is_empty() && flood::ports(self.domain, segment).next().is_none() {
+            return Err(Reason::Multicast);
+        }
         let frame = self.propagate_ecn(frame, ip)?;
         let endpoints = flood::receivers(self.domain, segment, None, asked, &mut memory.account);
         if endpoints.is_empty() {

@@ -56,6 +56,11 @@ fn vxlan_packets_from_the_underlay_are_validated() {
         ("T2a over IPv6", patched(&good6, &[(21, 0)]), drop(Reason::OuterTtl)),
         ("T2b", patched(&good, &[(24, !good[24])]), drop(Reason::OuterChecksum)),
         (
+            "T2b covers the reserved flag",
+            patched(&good, &[(20, good[20] | 0x80)]),
+            drop(Reason::OuterChecksum),
+        ),
+        (
             "T3 a partial VXLAN header",
             good[..14 + 20 + 8 + 7].to_vec(),
             drop(Reason::Truncated),

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use etherparse::checksum::Sum16BitWords;
 use etherparse::{Ethernet2HeaderSlice, IpNumber, Ipv4HeaderSlice, Ipv6HeaderSlice, UdpHeaderSlice};
 
 use crate::model::ETHERNET;
@@ -69,12 +70,11 @@ fn ipv4<'a>(vtep: &Vtep, packet: &'a [u8]) -> Option<Outer<'a>> {
         return None;
     }
     let rest = packet.get(header.slice().len()..)?;
-    let written = header.to_header();
     let outer = Tunnelled {
         source: IpAddr::V4(header.source_addr()),
         fragment: header.more_fragments(),
         hops: header.ttl(),
-        checked: written.header_checksum == written.calc_header_checksum(),
+        checked: Sum16BitWords::new().add_slice(header.slice()).ones_complement() == 0,
         room: usize::from(header.total_len()).saturating_sub(header.slice().len()),
         ecn: header.ecn().value(),
         encapsulation: Encapsulation::Vxlan,

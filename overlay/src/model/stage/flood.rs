@@ -7,7 +7,7 @@ use etherparse::Ethernet2HeaderSlice;
 use super::admission::{CheckedPacket, HostState};
 use super::owner::{self, NO_GROUPS};
 use super::policy::{self, End, MatchFields};
-use crate::forwarding::{Direction, Forwarding, Segment};
+use crate::forwarding::{Direction, Forwarding, Port, Segment};
 use crate::model::account::Account;
 use crate::model::local::icmp_error::Rejection;
 use crate::model::parse::transport::Message;
@@ -38,6 +38,15 @@ pub(crate) fn check_non_ip(domain: &Forwarding) -> Result<(), Reason> {
 /// The sender and protocol fields for the receivers' ingress rules; `None` if the frame bypasses rules.
 pub(crate) type PolicyInput<'a> = Option<(End<'a>, MatchFields<'a>)>;
 
+/// The local ports in a segment's flood list.
+pub(crate) fn ports<'a>(
+    domain: &'a Forwarding,
+    segment: &Segment,
+) -> impl Iterator<Item = (&'a EndpointName, &'a Port)> {
+    let ports = domain.ports.iter();
+    ports.filter(|(_, port)| port.vni == segment.vni && !port.options.standby)
+}
+
 /// The local endpoints that get a copy, excluding the sender (B4).
 pub(crate) fn receivers(
     domain: &Forwarding,
@@ -47,11 +56,7 @@ pub(crate) fn receivers(
     account: &mut Account,
 ) -> BTreeSet<EndpointName> {
     let mut receivers = BTreeSet::new();
-    let ports = domain
-        .ports
-        .iter()
-        .filter(|(_, port)| port.vni == segment.vni && !port.options.standby);
-    for (endpoint, port) in ports.filter(|(_, port)| Some(port.mac) != sender) {
+    for (endpoint, port) in ports(domain, segment).filter(|(_, port)| Some(port.mac) != sender) {
         let station = owner::fdb_lookup(domain, port.vni, port.mac.octets());
         let local = |far: End<'_>| End {
             address: far.address,
