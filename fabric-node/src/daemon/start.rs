@@ -135,6 +135,7 @@ pub(super) async fn start(
     // No attach may take an address of the backup first. Any that are left are claimed in the background.
     let _is_done = timeout(FIRST_PASS_TIMEOUT, reinstate::after_restore(&node.endpoints)).await;
     startup.start_services(node, channels);
+    wait_for_cutover(&node.reconcile).await;
     start_writers(node, inherited, unix, tcp, &groups.writers)?;
     Ok(Running {
         addresses_in_use: renumber::in_use(config, &startup.addresses),
@@ -424,6 +425,12 @@ async fn wait_for_first_pass(reconcile: &Handle) {
     {
         tracing::warn!("not all domains could be programmed at startup; see `fabricctl status`");
     }
+}
+
+/// Waits for a cutover that is under way, because the API's changes reach no packet before it.
+async fn wait_for_cutover(reconcile: &Handle) {
+    let mut applied = reconcile.applied();
+    let _is_done = timeout(FIRST_PASS_TIMEOUT, applied.wait_for(|applied| !applied.is_cutting_over)).await;
 }
 
 /// The handler for RPCs from other nodes. It returns an error until `callee` is set.

@@ -32,6 +32,8 @@ pub(crate) struct AppliedState {
     pub(crate) excess: BTreeMap<DomainName, String>,
     /// The error from publishing this host's VTEP.
     pub(crate) vtep_error: Option<String>,
+    /// Whether the cutover of a hitless upgrade is queued or running.
+    pub(crate) is_cutting_over: bool,
     /// The error from the cutover of a hitless upgrade. The previous build's tables stay active meanwhile.
     pub(crate) cutover_error: Option<String>,
     /// Domains that existed at startup and have not been applied yet.

@@ -286,6 +286,8 @@ impl Reconciler {
     fn record_result(&mut self, job: &Job, error: Option<&String>) {
         self.initial_sync.record(job, error.is_none());
         let (started, unapplied) = (self.initial_sync.all_attempted(), self.initial_sync.unapplied());
+        let may_cut_over = |since: Instant| self.initial_sync.may_cut_over(since.elapsed());
+        let is_cutover_due = *job != Job::Cutover && self.upgrading_since.is_some_and(may_cut_over);
         self.host.applied.send_modify(|applied| {
             match (job, error) {
                 (Job::Vtep, error) => applied.vtep_error = error.cloned(),
@@ -297,16 +299,14 @@ impl Reconciler {
                 }
             }
             applied.started |= started;
+            applied.is_cutting_over = is_cutover_due;
             if applied.unapplied.len() != unapplied.len() {
                 applied.unapplied.clone_from(unapplied);
             }
         });
         if *job == Job::Cutover {
             self.upgrading_since.take_if(|_| error.is_none());
-        } else if self
-            .upgrading_since
-            .is_some_and(|since| self.initial_sync.may_cut_over(since.elapsed()))
-        {
+        } else if is_cutover_due {
             self.queue.mark(Job::Cutover, Instant::now());
         }
     }

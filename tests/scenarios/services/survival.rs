@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use fabric_tests::fault::{Stopped, simulate_other_build};
+use anyhow::{Context as _, Result, ensure};
+use fabric_tests::fault::{Stopped, builds, simulate_other_build};
 use fabric_tests::scenario::{Step, step, tiered};
 use fabric_tests::tenant::object;
 
@@ -65,7 +65,9 @@ fn restart(world: &World, host: &str, upgrade: bool, connections: &Connections) 
     }
     let restarted = connections.survive(|| {
         lab.sh(&["start", host])?;
-        lab.ctl(host, &["status", "--wait"])
+        lab.ctl(host, &["status", "--wait"])?;
+        ensure!(builds(lab, host)?.len() == 1, "{host} is ready before its cutover");
+        Ok(())
     });
     while_dead.context("without a daemon").and(restarted)
 }
