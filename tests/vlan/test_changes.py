@@ -66,6 +66,13 @@ class Changes(campus.Case):
         lease_from_site(laptop, "-B")
         await_answer(laptop, server.addresses[0])
 
+    def test_lease_returns_to_an_earlier_address(self):
+        guest = self.start_guest_with_lease()
+        for number in 51, 50, 51:
+            lab.ip(guest.name, "address flush dev eth0")
+            lease_from_site(Station(guest.name, OFFICE, number))
+            await_answer(guest, OFFICE_ROUTER)
+
     def test_lease_outlives_the_interface_of_a_saved_guest(self):
         guest = self.start_guest_with_lease()
         guest.delete_tap("fab2")

@@ -152,10 +152,11 @@ async fn learn(
         if may_change && let Err(error) = publish(&local, &workload, edit).await {
             tracing::warn!(domain = %workload.domain, endpoint = %workload.name, error = error.message, "cannot publish learned addresses");
         }
+        // A DHCP server sends each ACK once, so a lease must never be ignored.
         refused.extend(
             new.iter()
                 .copied()
-                .filter(missing)
+                .filter(|it| it.0 != LEASE && missing(it))
                 .map(|address| (address, now + HOLD_DOWN)),
         );
         // Without the replay, two VRRP masters would keep taking the virtual MAC from each other, and neither would
