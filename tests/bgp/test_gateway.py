@@ -236,7 +236,8 @@ class Gateway(Case):
         self.addCleanup(lab.run, "fab1", "sysctl", "net.ipv6.conf.default.disable_ipv6=0")
         lab.run("fab1", "sysctl", "net.ipv6.conf.default.disable_ipv6=1")
         delete_devices()
-        eventually(lambda: lab.run("fab1", "ip", "route", "show", "proto", 77).count("fabready"), 3)
+        for device in "fabready", "fabstandby":
+            eventually(lambda device=device: lab.run("fab1", "ip", "route", "show", "proto", 77).count(device), 3)
         self.site.await_ready()
         self.assert_works(self.site.paths())
 
