@@ -39,6 +39,7 @@ pub use self::removals::{Removed, Replaced};
 use self::root::Sums;
 pub use self::siblings::{SIBLINGS_MAX, Siblings};
 pub use self::tombstones::TombstoneSummary;
+use self::tombstones::is_covered;
 pub use self::usage::Usage;
 use self::usage::Usages;
 pub use crate::compat::replica::*;
@@ -537,6 +538,8 @@ impl Replica {
                 .iter()
                 .flat_map(Siblings::versions)
                 .filter(|version| !goes(version));
+            let mut gone = held.iter().flat_map(Siblings::versions).filter(|version| goes(version));
+            let is_collected = added.is_empty() && gone.any(|version| is_covered(version.value(), &state.floor));
             let after = Siblings::new(kept.chain(added).cloned().collect());
             state.sums.replace_object(held.as_ref(), after.as_ref());
             for version in held.iter().flat_map(Siblings::versions) {
@@ -547,10 +550,10 @@ impl Replica {
             }
             state.tombstones += after.as_ref().map_or(0, Siblings::tombstones);
             state.tombstones -= held.as_ref().map_or(0, Siblings::tombstones);
-            match after {
-                Some(after) => drop(state.intents.insert(key.clone(), after)),
-                None => drop(state.reverted.remove(key)),
+            if after.is_none() || is_collected {
+                state.reverted.remove(key);
             }
+            state.intents.extend(after.map(|after| (key.clone(), after)));
         }
     }
 }

@@ -375,6 +375,31 @@ mod tests {
     }
 
     #[test]
+    fn collected_tombstone_is_refused_although_its_sibling_is_still_stored() {
+        let (out, stays, scope) = (Host::new(1), Host::new(2), domain("red"));
+        let (mut replica, _) = overwritten_and_confirmed(&out, &stays);
+        replica.remove(&removal(&out, 0), &[]);
+        let mut elsewhere = Replica::default();
+        Host::new(3).write_intents(&mut elsewhere, &scope, 98, vec![write("b", None)]);
+        stays.write_intents(&mut replica, &scope, 99, vec![write("b", None)]);
+        let stored = |replica: &Replica| {
+            let siblings = replica.intent(&scope, &Key::new("K", "b")).unwrap();
+            siblings.versions().next().unwrap().clone()
+        };
+        let tombstone = stored(&replica);
+        let mut floor = tombstone.value().context.clone();
+        floor.insert(tombstone.value().dot);
+        replica.set_floor(&scope, floor);
+        let sibling = IntentBatch::new(scope.clone(), vec![stored(&elsewhere)]).unwrap();
+        replica.merge(&Batch::Intents(sibling)).unwrap();
+
+        let collected = replica.collectable(&scope).unwrap();
+        replica.apply(&Change::Intents(collected));
+        assert_eq!(replica.tombstones(&scope), 1);
+        assert!(replica.is_obsolete(&scope, tombstone.value()));
+    }
+
+    #[test]
     fn domain_written_only_by_a_removed_node_does_not_affect_replica_hashes() {
         let (out, mut heard, mut spared) = (Host::new(1), Replica::default(), Replica::default());
         out.write_facts(&mut heard, &domain("own"), 1, vec![write("a", Some("1"))]);

@@ -41,7 +41,7 @@ impl TombstoneSummary {
 
 /// Whether `version` is a deletion that can be garbage-collected: all members have confirmed it and every write that it
 /// supersedes. `floor` holds the confirmed write counter of each node.
-fn is_covered(version: &Intent, floor: &VersionVector) -> bool {
+pub(super) fn is_covered(version: &Intent, floor: &VersionVector) -> bool {
     version.body.is_none() && floor.contains(version.dot) && floor.covers(&version.context)
 }
 
