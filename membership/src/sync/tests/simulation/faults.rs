@@ -203,16 +203,17 @@ impl World {
                     }
                     commit.intents(sync.replica(), host, &scope, "test", writes, stamp)
                 }
-                RecordKind::Facts => {
-                    for write in &writes {
-                        let of = (scope.clone(), host.id(), write.key.clone());
-                        let body = write.body.clone().map(|body| body.bytes);
-                        self.written_facts.entry(of).or_default().push((stamp, body));
-                    }
-                    commit.facts(sync.replica(), host, &scope, writes, stamp)
-                }
+                RecordKind::Facts => commit.facts(sync.replica(), host, &scope, writes, stamp),
             };
             let made = made.unwrap();
+            if let Batch::Facts(batch) = &made.batch {
+                // The writer raises the timestamp if the clock is behind the stored facts.
+                for fact in batch.facts().iter().map(Signed::value) {
+                    let of = (scope.clone(), host.id(), fact.key.clone());
+                    let body = fact.body.clone().map(|body| body.bytes);
+                    self.written_facts.entry(of).or_default().push((fact.stamp, body));
+                }
+            }
             if let Batch::Intents(batch) = &made.batch {
                 for version in batch.versions().iter().map(Signed::value) {
                     let made = self

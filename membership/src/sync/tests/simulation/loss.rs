@@ -3,10 +3,19 @@
 
 use super::agreement::holds;
 use super::{Ack, Mark, Node, World};
-use crate::record::Dot;
+use crate::record::hlc::Stamp;
 use crate::record::signed::Signer;
+use crate::record::{Dot, Key};
 use crate::replica::gc;
 use crate::sync::*;
+
+/// The timestamp of a stored fact, or of its withdrawal.
+fn last_write(replica: &Replica, scope: &Scope, origin: NodeId, key: &Key) -> Option<Stamp> {
+    let mut heads = replica.heads(scope);
+    let facts = heads.find(|held| held.head.value().origin == origin)?.after(0);
+    let fact = facts.iter().find(|fact| fact.value().key == *key)?;
+    Some(fact.value().stamp)
+}
 
 impl World {
     /// The replica that each member would load after a power failure.
@@ -23,14 +32,10 @@ impl World {
 
     /// Stops expecting a cloned node's facts that the surviving copy lacks, even if other nodes received them.
     pub(super) fn forget_facts_missing_on(&mut self, node: usize) {
-        self.forget_facts_in(node, |_| true);
-    }
-
-    fn forget_facts_in(&mut self, node: usize, of: impl Fn(&Scope) -> bool) {
         let id = self.nodes[node].id;
         let replica = self.nodes[node].disk.backup().open().load(id).unwrap().replica;
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
-        let is_other = |mark: &Mark| !matches!(mark, Mark::Facts { origin, scope, .. } if *origin == id && of(scope));
+        let is_other = |mark: &Mark| !matches!(mark, Mark::Facts { origin, .. } if *origin == id);
         acknowledged.retain_mut(|ack| is_other(&ack.mark) || self.survives(ack, &[&replica]));
         self.acknowledged = acknowledged;
     }
@@ -72,6 +77,10 @@ impl World {
                     let of = |replica: &&Replica| replica.fact(scope, *origin, key).map(|fact| fact.stamp);
                     let is_kept = |replica: &&Replica| match of(replica) {
                         Some(held) => held >= *stamp,
+                        // A clone's sequence numbers do not show whether it has the other clone's withdrawal.
+                        None if self.cloned == Some(*origin) => {
+                            last_write(replica, scope, *origin, key) >= Some(*stamp)
+                        }
                         None => body.is_none() && replica.has_facts(scope, *origin, *epoch, *seq),
                     };
                     held.iter().any(is_kept)
