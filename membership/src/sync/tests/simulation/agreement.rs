@@ -142,9 +142,10 @@ impl World {
                     .fact(&of.0, of.1, &of.2)
                     .and_then(|fact| fact.body.as_ref())
                     .map(|body| body.bytes.clone());
-                // A later fact may have replaced it, even one that was unacknowledged or presumed lost.
-                let later = self.written_facts[&of].iter().filter(|(at, _)| *at > stamp);
-                let fine = held == body || later.into_iter().any(|(_, body)| held == *body);
+                // A later fact may have replaced it, even one that was unacknowledged or presumed lost. Two clones can
+                // also write with the same timestamp.
+                let mut allowed = self.written_facts[&of].iter().filter(|(at, _)| *at >= stamp);
+                let fine = allowed.any(|(_, body)| held == *body);
                 assert!(fine, "{of:?} is {held:?}, not {body:?}");
             }
         }
