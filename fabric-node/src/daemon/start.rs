@@ -427,7 +427,7 @@ async fn wait_for_first_pass(reconcile: &Handle) {
     }
 }
 
-/// Waits for a cutover that is under way, because the API's changes reach no packet before it.
+/// Waits for an upgrade's cutover that is under way, because changes through the API take effect only after it.
 async fn wait_for_cutover(reconcile: &Handle) {
     let mut applied = reconcile.applied();
     let _is_done = timeout(FIRST_PASS_TIMEOUT, applied.wait_for(|applied| !applied.is_cutting_over)).await;
