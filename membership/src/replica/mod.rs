@@ -157,8 +157,9 @@ struct ScopeState {
     /// that is not stored here is obsolete.
     floor: VersionVector,
     /// The objects that lost a version to a node's removal. `floor` does not apply to them, because what that version
-    /// replaced is current again.
-    reverted: BTreeSet<Key>,
+    /// replaced is current again. The value has the versions that were not restored, because their deletion may have
+    /// been collected.
+    reverted: BTreeMap<Key, Vec<Signed<Intent>>>,
     /// The number of stored versions that delete an object.
     tombstones: usize,
     sums: Sums,
@@ -459,7 +460,9 @@ impl Replica {
             .iter()
             .filter(|version| !self.is_invalidated(version.value().dot));
         for version in counts {
-            by_key.entry(&version.value().key).or_default().push(version);
+            let versions = by_key.entry(&version.value().key).or_default();
+            versions.push(version);
+            versions.extend(self.withheld_successors(version.value()));
         }
         let mut change = IntentChange {
             scope: batch.scope().clone(),

@@ -139,11 +139,23 @@ impl Replica {
             removed: removed.collect(),
         });
         self.apply(&dropped);
+        let confirmed = self.confirmed_by_any_member(scope);
+        // A member that has collected a tombstone refuses the deleted version, so no other member may restore it.
+        let may_be_collected = |version: &Intent| version.body.is_none() && confirmed.contains(version.dot);
+        let (kept, undone) = invalidated
+            .iter()
+            .partition(|version| may_be_collected(version.value()));
+        let withheld = self.replaced_only_by(scope, kept, past);
         if let Some(state) = self.scopes.get_mut(scope) {
-            let keys = invalidated.iter().map(|version| version.value().key.clone());
-            state.reverted.extend(keys);
+            for version in invalidated {
+                state.reverted.entry(version.value().key.clone()).or_default();
+            }
+            for version in withheld {
+                let key = version.value().key.clone();
+                state.reverted.entry(key).or_default().push(version);
+            }
         }
-        let covered = self.replaced_only_by(scope, invalidated, past);
+        let covered = self.replaced_only_by(scope, undone, past);
         // The past versions need no signature check: they were verified when they first arrived.
         let back = IntentBatch::new(scope.clone(), covered).ok();
         let back = back.and_then(|batch| self.plan_intents(&batch).change);
@@ -151,19 +163,18 @@ impl Replica {
         std::iter::once(dropped).chain(back).collect()
     }
 
-    /// The past object versions to restore: those that the invalid versions in `invalidated` replaced, directly or
-    /// indirectly, and that no valid version has replaced.
-    fn replaced_only_by(
-        &self,
-        scope: &Scope,
-        invalidated: &[Signed<Intent>],
-        past: &[Replaced],
-    ) -> Vec<Signed<Intent>> {
-        let mut by_key: BTreeMap<&Key, Vec<&Replaced>> = BTreeMap::new();
-        for replaced in past.iter().filter(|replaced| replaced.version.value().scope == *scope) {
-            by_key.entry(&replaced.version.value().key).or_default().push(replaced);
-        }
-        let (mut known, mut back): (BTreeSet<Digest>, _) = (BTreeSet::new(), Vec::new());
+    /// The versions that a removal did not restore and that supersede `received`. Its sender never had the invalid
+    /// deletion, so no member has collected that, and they are restored after all.
+    pub(super) fn withheld_successors<'a>(&'a self, received: &'a Intent) -> impl Iterator<Item = &'a Signed<Intent>> {
+        let state = self.scopes.get(&received.scope);
+        let withheld = state.and_then(|state| state.reverted.get(&received.key));
+        withheld
+            .into_iter()
+            .flatten()
+            .filter(|version| version.value().dominates(received))
+    }
+
+    fn confirmed_by_any_member(&self, scope: &Scope) -> VersionVector {
         let mut confirmed = VersionVector::default();
         for seen in gc::members(self)
             .into_iter()
@@ -171,12 +182,22 @@ impl Replica {
         {
             confirmed.join(&seen.seen());
         }
-        // A member that has collected a tombstone refuses the deleted version, so no other member may restore it.
-        let may_be_collected = |version: &Intent| version.body.is_none() && confirmed.contains(version.dot);
-        let mut covering: Vec<&Signed<Intent>> = invalidated
-            .iter()
-            .filter(|version| !may_be_collected(version.value()))
-            .collect();
+        confirmed
+    }
+
+    /// The past object versions to restore: those that the invalid versions in `covering` replaced, directly or
+    /// indirectly, and that no valid version has replaced.
+    fn replaced_only_by<'a>(
+        &self,
+        scope: &Scope,
+        mut covering: Vec<&'a Signed<Intent>>,
+        past: &'a [Replaced],
+    ) -> Vec<Signed<Intent>> {
+        let mut by_key: BTreeMap<&Key, Vec<&Replaced>> = BTreeMap::new();
+        for replaced in past.iter().filter(|replaced| replaced.version.value().scope == *scope) {
+            by_key.entry(&replaced.version.value().key).or_default().push(replaced);
+        }
+        let (mut known, mut back): (BTreeSet<Digest>, _) = (BTreeSet::new(), Vec::new());
         while let Some(by) = covering.pop() {
             let of = by_key.get(&by.value().key).map(Vec::as_slice).unwrap_or_default();
             let counts = |version: &Intent| !self.is_invalidated(version.dot);

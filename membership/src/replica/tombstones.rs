@@ -130,7 +130,7 @@ impl Replica {
     /// writes up to it, because it must then have been superseded or garbage-collected.
     pub(crate) fn is_obsolete(&self, scope: &Scope, version: &Intent) -> bool {
         let state = self.scopes.get(scope);
-        state.is_some_and(|state| state.floor.contains(version.dot) && !state.reverted.contains(&version.key))
+        state.is_some_and(|state| state.floor.contains(version.dot) && !state.reverted.contains_key(&version.key))
     }
 
     /// The change that garbage-collects the object deletions that all members have confirmed. `None` if there are none.

@@ -6,6 +6,7 @@ use super::agreement::includes;
 use super::seeds::default_profile;
 use super::*;
 use crate::consensus::config_change::Removal;
+use crate::replica::gc;
 use crate::sim::fixture::{domain, write};
 use crate::sim::seeds;
 
@@ -20,6 +21,8 @@ pub(super) struct RemovedNode {
     applied_by: BTreeSet<usize>,
     /// The invalidated versions, kept from when all nodes apply the removal until they converge.
     invalidated: Vec<Intent>,
+    /// The invalidated deletions that a member had confirmed. They may stay in effect.
+    confirmed_deletions: BTreeSet<Dot>,
 }
 
 impl World {
@@ -57,6 +60,7 @@ impl World {
             wiped,
             applied_by: told,
             invalidated: covered,
+            confirmed_deletions: BTreeSet::new(),
         });
     }
 
@@ -74,6 +78,7 @@ impl World {
             node: gone,
             removal,
             applied_by: told,
+            confirmed_deletions,
             ..
         }) = &mut self.removed
         else {
@@ -89,6 +94,7 @@ impl World {
             ..
         } = &mut self.nodes[node];
         store.commit(&std::mem::take(waiting), Durable::Later).unwrap();
+        confirmed_deletions.extend(self.nodes[node].confirmed_deletions(removal));
         self.nodes[node].apply_removal(removal, self.now);
         self.cut.extend([(node, gone), (gone, node)]);
         if self.nodes[node].up {
@@ -161,13 +167,12 @@ impl World {
         };
         self.acknowledged.retain(counts);
         self.clients.iter_mut().for_each(|client| client.forget(node));
-        let mut covered = Vec::new();
-        for versions in self.written_versions.values_mut() {
-            covered.extend(versions.extract_if(.., |version| version.dot.writer == id && version.dot.counter > cut));
-        }
-        if let Some(out) = &mut self.removed {
-            out.invalidated = covered;
-        }
+        let Some(out) = &mut self.removed else { return };
+        let is_undone = |dot: Dot| dot.writer == id && dot.counter > cut && !out.confirmed_deletions.contains(&dot);
+        let versions = self.written_versions.values_mut();
+        out.invalidated = versions
+            .flat_map(|versions| versions.extract_if(.., |version| is_undone(version.dot)))
+            .collect();
     }
 
     fn count_invalidated(&self) -> usize {
@@ -194,6 +199,23 @@ impl Node {
         let versions = objects.flat_map(|(_, siblings)| siblings.versions().cloned());
         let dots = replaced.chain(versions).map(|version| version.value().dot);
         dots.filter(|dot| dot.writer == writer).collect()
+    }
+
+    /// The deletions that a removal invalidates here, and that a remaining member is known to have confirmed.
+    fn confirmed_deletions(&self, removal: &Removal) -> Vec<Dot> {
+        let replica = self.sync.replica();
+        let is_confirmed = |version: &Intent| {
+            let remaining = gc::members(replica)
+                .into_iter()
+                .filter(|member| *member != removal.node);
+            remaining
+                .filter_map(|member| gc::seen(replica, &version.scope, member))
+                .any(|confirmation| confirmation.seen().contains(version.dot))
+        };
+        let invalidated = replica.invalidated_by(removal);
+        let versions = invalidated.iter().map(|version| version.value());
+        let deletions = versions.filter(|version| version.body.is_none() && is_confirmed(version));
+        deletions.map(|version| version.dot).collect()
     }
 
     /// Applies a removal like the real service.
@@ -294,4 +316,34 @@ fn survives_invalidated_deletion(collected: usize) -> bool {
 fn invalidated_deletion_is_undone_everywhere_or_nowhere() {
     let survived = [0, 1, 2, 3].map(survives_invalidated_deletion);
     assert_eq!(survived, [true, false, false, false]);
+}
+
+/// Node 2 misses an update and node 4's deletion. The other nodes confirm both before the deletion is invalidated.
+#[test]
+fn confirmed_deletion_is_undone_if_a_node_still_has_an_older_version() {
+    let faults = FaultProfile {
+        nodes: 5,
+        duration: Duration::ZERO,
+        ..default_profile(0)
+    };
+    let (mut world, red) = (World::new(0, faults), domain("red"));
+    let write_at = |world: &mut World, node, text| {
+        world.write_objects(node, red.clone(), vec![write("a", text)]).unwrap();
+        world.advance(Duration::from_secs(1));
+    };
+    world.advance(Duration::from_secs(1));
+    write_at(&mut world, 0, Some("old"));
+    world.cut.extend((0..5).flat_map(|other| [(2, other), (other, 2)]));
+    write_at(&mut world, 0, Some("new"));
+    write_at(&mut world, 4, None);
+    world.disown(4);
+    world.until("the deletion was not confirmed", |world| {
+        let removal = &world.removed.as_ref().unwrap().removal;
+        let has_confirmed = |node: &usize| !world.nodes[*node].confirmed_deletions(removal).is_empty();
+        [0, 1, 3].iter().all(has_confirmed)
+    });
+    world.finish_removal();
+    world.until("no convergence", World::is_converged);
+    let siblings = world.nodes[2].sync.replica().intent(&red, &Key::new("K", "a"));
+    assert_eq!(siblings.unwrap().visible().body.as_ref().unwrap().bytes, "new");
 }
