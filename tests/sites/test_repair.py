@@ -83,7 +83,10 @@ class Repair(campus.Case):
         self.assert_undone("ip -4 address flush dev fabhost", "ip -6 address flush dev fabhost scope global")
 
     def test_next_hops_neighbour_entry(self):
-        self.assert_undone("ip neighbour delete 198.18.1.254 dev eth0")
+        delete = "neighbour delete 198.18.1.254 dev eth0"
+        # As traffic does, which can create an ordinary entry before the daemon looks.
+        use = "neighbour replace 198.18.1.254 dev eth0 use"
+        self.assert_undone(f"ip {delete}", f"printf '%s\\n' '{delete}' '{use}' | ip -batch -")
 
     def test_firewall(self):
         self.assert_undone(

@@ -236,10 +236,8 @@ impl Datapath {
             peers
         } else {
             let neighbours = self.netlink.neighbours().await?;
-            for peer in installed
-                .values()
-                .filter(|peer| !neighbours.contains_key(&(peer.ifindex, ip(peer.next_hop))))
-            {
+            // Traffic may already have replaced a deleted entry with one that the kernel does not keep resolved.
+            for peer in installed.values() {
                 nexthop::keep_resolved(&self.netlink, peer, &self.links, &neighbours).await;
             }
             nexthop::resolve_peers(&installed, &self.links, &neighbours)
