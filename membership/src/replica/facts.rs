@@ -118,8 +118,7 @@ pub(crate) fn missing<'a>(facts: impl Iterator<Item = &'a Signed<Fact>>, held: &
         let fact = fact.value();
         let same = held.current.get(&fact.key);
         let is_later = same.is_none_or(|same| same.value().stamp < fact.stamp);
-        let has_effect = fact.body.is_some() || same.is_some_and(|same| same.value().body.is_some());
-        has_effect && fact.key != confirmed && is_later && !is_forgotten(fact)
+        fact.key != confirmed && is_later && !is_forgotten(fact)
     };
     facts.filter(is_missing).collect()
 }

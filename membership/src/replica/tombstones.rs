@@ -131,6 +131,15 @@ impl Replica {
     pub(crate) fn is_obsolete(&self, scope: &Scope, version: &Intent) -> bool {
         let state = self.scopes.get(scope);
         state.is_some_and(|state| state.floor.contains(version.dot) && !state.reverted.contains_key(&version.key))
+            && !self.is_conflicting_deletion(scope, version)
+    }
+
+    /// Whether `version` deletes an object that has a concurrent live version here. Such a deletion is kept even
+    /// below the floor, because nodes with a lower floor cannot confirm it, and so would never collect it.
+    fn is_conflicting_deletion(&self, scope: &Scope, version: &Intent) -> bool {
+        let is_live = |held: &Intent| held.body.is_some() && !held.dominates(version) && !version.dominates(held);
+        let siblings = self.shared_intent(scope, &version.key);
+        version.body.is_none() && siblings.is_some_and(|siblings| siblings.all().any(is_live))
     }
 
     /// The change that garbage-collects the object deletions that all members have confirmed. `None` if there are none.
@@ -139,7 +148,9 @@ impl Replica {
             return None;
         }
         let floor = self.floor(scope)?;
-        self.plan_removal(scope, |version| is_covered(version.value(), floor))
+        self.plan_removal(scope, |version| {
+            is_covered(version.value(), floor) && !self.is_conflicting_deletion(scope, version.value())
+        })
     }
 
     /// The change that removes every object version for which `goes` returns true. `None` if there are none.

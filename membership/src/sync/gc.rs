@@ -409,14 +409,20 @@ impl Replicator {
     }
 
     /// Drops the versions that the peer has confirmed but does not store. Returns whether there were any.
+    ///
+    /// A restored writer's statements omit the versions that it lost, so a confirmation of them proves no deletion.
+    /// Such a writer's version is dropped only if a floor covers it.
     fn drop_stale_versions(&mut self, scope: &Scope, theirs: &Replica, seen: Option<&Seen>) -> bool {
         let vouched = seen.map(Seen::seen).unwrap_or_default();
         let there = |version: &Signed<Intent>| {
             let held = theirs.shared_intent(scope, &version.value().key);
             held.is_some_and(|held| held.versions().any(|other| other.digest() == version.digest()))
         };
+        let floor = gc::highest_floor(&self.replica, scope, &gc::members(&self.replica));
+        let was_restored = |writer| self.replica.head(scope, writer).is_some_and(|head| head.epoch > 1);
         let dead = self.replica.plan_removal(scope, |version| {
-            vouched.contains(version.value().dot) && !there(version)
+            let dot = version.value().dot;
+            vouched.contains(dot) && !there(version) && (floor.contains(dot) || !was_restored(dot.writer))
         });
         let Some(dead) = dead else { return false };
         let count = u64::try_from(dead.removed.len()).unwrap_or(u64::MAX);

@@ -2,13 +2,11 @@
 //!
 //! Such a node may publish new facts before it learns of the lost ones. Its new set of facts then replaces the old set
 //! in this node's replica. This module sets aside the facts that only the old set had, and sends them to the restored
-//! node, which republishes them. They are set aside only in memory, so they are lost for good if every peer that has
-//! them stops first.
-
-use std::collections::BTreeMap;
+//! node until it has republished them. They are set aside only in memory, so they are lost for good if every peer that
+//! has them stops first.
 
 use super::Replicator;
-use crate::id::{NodeId, Scope};
+use crate::id::NodeId;
 use crate::record::batch::RawFacts;
 use crate::record::signed::Signed;
 use crate::record::{Fact, Head};
@@ -22,9 +20,9 @@ const BYTES_TOTAL_MAX: usize = 64 * 1024 * 1024;
 /// Facts per message. At up to 16 kB each, they fit in a frame.
 const FACTS_PER_MESSAGE: usize = 56;
 
-/// Facts that their publisher lost in a disk restore, kept to be sent back to it. Keyed by publisher and scope.
+/// Facts that their publisher lost in a disk restore, kept to be sent back to it.
 #[derive(Debug, Default)]
-pub(super) struct LostFacts(BTreeMap<(NodeId, Scope), DiscardedFacts>);
+pub(super) struct LostFacts(Vec<DiscardedFacts>);
 
 /// Discarded facts in sequence order, with the former head and its last fact.
 #[derive(Debug)]
@@ -35,6 +33,10 @@ struct DiscardedFacts {
 }
 
 impl DiscardedFacts {
+    fn origin(&self) -> NodeId {
+        self.head.value().origin
+    }
+
     fn bytes(&self) -> usize {
         self.facts.iter().map(|fact| fact.raw().len()).sum()
     }
@@ -55,13 +57,21 @@ impl DiscardedFacts {
 impl LostFacts {
     /// Drops the facts kept for a removed node.
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.0.retain(|(of, _), _| *of != node);
+        self.0.retain(|owed| owed.origin() != node);
+    }
+
+    #[cfg(test)]
+    pub(super) fn facts(&self) -> impl Iterator<Item = &Fact> {
+        self.0.iter().flat_map(|owed| &owed.facts).map(Signed::value)
+    }
+
+    fn of(&self, node: NodeId) -> impl Iterator<Item = &DiscardedFacts> {
+        self.0.iter().filter(move |owed| owed.origin() == node)
     }
 
     fn has_room(&self, node: NodeId, bytes: usize) -> bool {
-        let of_one = self.0.iter().filter(|((of, _), _)| *of == node);
-        let of_one: usize = of_one.map(|(_, owed)| owed.bytes()).sum();
-        let of_all: usize = self.0.values().map(DiscardedFacts::bytes).sum();
+        let of_one: usize = self.of(node).map(DiscardedFacts::bytes).sum();
+        let of_all: usize = self.0.iter().map(DiscardedFacts::bytes).sum();
         of_one + bytes <= BYTES_PER_ORIGIN_MAX && of_all + bytes <= BYTES_TOTAL_MAX
     }
 }
@@ -70,16 +80,10 @@ impl Replicator {
     /// Saves the facts that a change would discard. Call it before applying the change.
     pub(super) fn save_discarded(&mut self, change: &FactChange) {
         let Head { origin, scope, .. } = change.head.value();
-        let place = (*origin, scope.clone());
         let Some(held) = self.replica.origin(scope, *origin) else {
             return;
         };
         let after = OriginFacts::apply(Some(held.clone()), change);
-        if let Some(owed) = self.lost_facts.0.get(&place)
-            && facts::missing(owed.facts.iter(), &after).is_empty()
-        {
-            self.lost_facts.0.remove(&place);
-        }
         let mut facts: Vec<Signed<Fact>> = facts::missing(held.current.values(), &after)
             .into_iter()
             .cloned()
@@ -92,9 +96,17 @@ impl Replicator {
         let head = held.head.clone();
         let owed = DiscardedFacts { head, last, facts };
         if self.lost_facts.has_room(*origin, owed.bytes()) {
-            self.lost_facts.0.insert(place, owed);
+            self.lost_facts.0.push(owed);
             self.return_discarded(*origin);
         }
+    }
+
+    /// Drops the discarded facts that their origin has since republished or superseded.
+    pub(super) fn drop_returned_facts(&mut self) {
+        self.lost_facts.0.retain(|owed| {
+            let held = self.replica.origin(&owed.head.value().scope, owed.origin());
+            held.is_some_and(|held| !facts::missing(owed.facts.iter(), held).is_empty())
+        });
     }
 
     /// Sends a node its discarded facts, if it is connected.
@@ -102,8 +114,7 @@ impl Replicator {
         if !self.peers.contains_key(&node) {
             return;
         }
-        let owed = self.lost_facts.0.iter().filter(|((of, _), _)| *of == node);
-        let batches: Vec<RawFacts> = owed.flat_map(|(_, owed)| owed.to_raw()).collect();
+        let batches: Vec<RawFacts> = self.lost_facts.of(node).flat_map(DiscardedFacts::to_raw).collect();
         for facts in batches {
             self.send(node, &Message::Push(RawBatch::Facts(facts)));
         }

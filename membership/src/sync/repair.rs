@@ -159,12 +159,14 @@ impl Replicator {
             return;
         }
         self.next_repair = now + REPAIR_INTERVAL.mul_f64(rng.random_range(1.0..2.0));
+        self.drop_returned_facts();
         let idle = self
             .peers
             .iter()
             .filter(|(_, peer)| peer.pending.is_none())
             .map(|(&id, _)| id);
         if let Some(peer) = idle.choose(rng) {
+            self.return_discarded(peer);
             self.send_hello(peer);
         }
     }

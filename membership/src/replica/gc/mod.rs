@@ -175,14 +175,20 @@ pub fn is_invalidated(replica: &Replica, scope: &Scope, node: NodeId) -> bool {
     published(replica, scope, node).is_some_and(|(epoch, seen)| seen.epoch != epoch)
 }
 
-/// The peers from which a node can safely fetch all objects again after its disk was restored. Such a peer has
-/// confirmed every write that any member may have garbage-collected.
-#[must_use]
-pub fn resync_sources(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+/// The writes that any member may have garbage-collected.
+pub(crate) fn highest_floor(replica: &Replica, scope: &Scope, members: &BTreeSet<NodeId>) -> VersionVector {
     let mut floor = VersionVector::default();
     for (_, seen) in members.iter().filter_map(|member| published(replica, scope, *member)) {
         floor.join(&seen.floor());
     }
+    floor
+}
+
+/// The peers from which a node can safely fetch all objects again after its disk was restored. Such a peer has
+/// confirmed every write that any member may have garbage-collected.
+#[must_use]
+pub fn resync_sources(replica: &Replica, scope: &Scope, me: NodeId, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let floor = highest_floor(replica, scope, members);
     let knows = |member: &&NodeId| seen(replica, scope, **member).is_some_and(|seen| seen.seen().covers(&floor));
     let others = members.iter().filter(|member| **member != me);
     others.filter(knows).copied().collect()

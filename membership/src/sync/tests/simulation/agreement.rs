@@ -80,7 +80,8 @@ impl World {
 
     pub(super) fn is_converged(&self) -> bool {
         let roots = self.roots();
-        roots.iter().all(|root| *root == roots[0]) && self.members().all(|node| !node.writing)
+        let is_idle = |node: &Node| !node.writing && node.sync.lost_facts.facts().next().is_none();
+        roots.iter().all(|root| *root == roots[0]) && self.members().all(is_idle)
     }
 
     /// Whether all tombstones are collected, except in scopes with an unresolved conflict.

@@ -62,6 +62,7 @@ impl World {
         self.stalled.remove(&node);
         if std::mem::replace(&mut self.nodes[node].up, false) {
             self.crashes += 1;
+            self.forget_discarded_facts(node);
             let id = self.nodes[node].host.id();
             for other in 0..self.nodes.len() {
                 if self.nodes[other].up && self.drop_link(node, other) {

@@ -40,6 +40,26 @@ impl World {
         self.acknowledged = acknowledged;
     }
 
+    /// Stops expecting the facts that a crashing node has yet to return to a restored one: it has them only in memory.
+    pub(super) fn forget_discarded_facts(&mut self, node: usize) {
+        for fact in self.nodes[node].sync.lost_facts.facts() {
+            for Ack { mark } in &mut self.acknowledged {
+                if let Mark::Facts {
+                    scope,
+                    origin,
+                    stamp,
+                    published,
+                    ..
+                } = mark
+                    && (&*scope, *origin) == (&fact.scope, fact.origin)
+                    && *stamp <= fact.stamp
+                {
+                    published.remove(&fact.key);
+                }
+            }
+        }
+    }
+
     fn retain_surviving(&mut self, held: &[&Replica]) {
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
         acknowledged.retain_mut(|ack| self.survives(ack, held));

@@ -304,10 +304,22 @@ fn restored_node_that_ran_in_isolation_converges() {
     );
 }
 
-/// The restored node continues from the stale peer's state. A peer with newer facts must discard them, report the fork
-/// and return them to the node.
 #[test]
 fn restored_node_meeting_stale_peer_first_loses_no_facts() {
+    restore_beside_stale_peer(|_| {});
+}
+
+#[test]
+fn discarded_facts_are_sent_again_if_the_frame_is_lost() {
+    restore_beside_stale_peer(|world| {
+        world.cut.retain(|link| ![(0, 1), (1, 0)].contains(link));
+        world.advance(MINUTE / 6);
+    });
+}
+
+/// Node 2 is restored and continues from the state of node 1, which is stale. Node 0, which has newer facts, must
+/// discard them, report the fork and return them to node 2.
+fn restore_beside_stale_peer(before_healing: impl Fn(&mut World)) {
     let mut world = faultless_world(3);
     let (scope, key) = (domain("red"), Key::new("K", "precious"));
     world.quiet = true;
@@ -330,6 +342,7 @@ fn restored_node_meeting_stale_peer_first_loses_no_facts() {
     world.advance(MINUTE / 6);
     assert!(world.nodes[2].seq_of_red() > head_position(world.nodes[0].sync.replica(), &scope, world.nodes[2].id));
     world.alarms.clear();
+    before_healing(&mut world);
     world.heal();
     let origin = world.nodes[2].id;
     for node in &world.nodes {

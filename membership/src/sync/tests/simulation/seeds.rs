@@ -161,12 +161,20 @@ fn converges_after_short_fault_burst_4() {
 /// * 100155: a disk restore loses both a write and its deletion, so the checker must not expect the write.
 /// * 3630624995: a restored node loses a withdrawal that only one peer has.
 /// * 3630625424: a restored node resynchronises from a slow peer that has not noticed its own restore.
+/// * 4066417105: a restored node has the only copy of a version whose writer lost it in a restore.
+/// * 250892182: a restored node writes an object whose tombstone only some nodes have collected.
+/// * 4099802351: one peer returns a fact to a restored node, and another has only its withdrawal.
 /// * 59777: a restored node first meets a peer that also missed its last facts.
 #[test]
 fn regression_seeds_pass() {
-    for seed in [20_050, 20_069, 3_630_624_995, 3_630_625_424] {
+    for seed in [20_050, 20_069, 3_630_624_995, 3_630_625_424, 4_066_417_105, 250_892_182] {
         World::new(seed, long_profile(seed)).run();
     }
+    let faults = FaultProfile {
+        dials: true,
+        ..long_profile(4_099_802_351)
+    };
+    World::new(4_099_802_351, faults).run();
     let faults = FaultProfile {
         severe_faults: true,
         ..burst_profile(100_155)
