@@ -132,7 +132,7 @@ add_wireguard() {
         if ! ip -n "$2$n" link add "$1$n" type wireguard 2>/dev/null; then
             nsenter --net="/run/netns/$2$n" wireguard-go -f "$1$n" &>/dev/null &
             holders+=("$!")
-            within 10 test -S "/run/wireguard/$1$n.sock" || die "wireguard-go does not start"
+            within 10 in_namespace "$2$n" wg show "$1$n" &>/dev/null || die "wireguard-go does not start"
         fi
         in_namespace "$2$n" wg set "$1$n" listen-port 51820 private-key <(echo "${keys[n]}") \
             peer "$(wg pubkey <<<"${keys[3 - n]}")" endpoint "$3$((3 - n)):51820" allowed-ips 10.0.0.0/8

@@ -1,6 +1,7 @@
 //! A foreign VTEP: Open vSwitch's userspace datapath. Its two processes run in the host's namespace, keep their files
 //! in a private folder, and are killed on drop.
 
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -72,7 +73,9 @@ impl OpenVSwitch {
         switch
             .processes
             .push(database.expect("openvswitch-switch is installed"));
-        eventually("the database listens", || switch.folder.join("db.sock").exists());
+        eventually("the database listens", || {
+            UnixStream::connect(switch.folder.join("db.sock")).is_ok()
+        });
         switch.vsctl(&["--no-wait", "init"]);
         let daemon = switch
             .program(b, "ovs-vswitchd")

@@ -28,7 +28,10 @@ start_routing() {
     routing_cli "$1" -f "$dir/frr.conf" >"$dir/vtysh.log" 2>&1 || die "FRR on $1 refused its configuration: $(<"$dir/vtysh.log")"
 }
 
-# start_routing_process NAME SOCKET PROGRAM ARGUMENT…: returns when it has made its control socket.
+# is_listening NAME SOCKET: the socket's file exists before its server accepts connections.
+is_listening() { [[ -n $(ss --net "$(namespace "$1")" -Hx state listening src "$2") ]]; }
+
+# start_routing_process NAME SOCKET PROGRAM ARGUMENT…: returns when it listens on its control socket.
 start_routing_process() {
     local process=routing/$1/${3##*/} socket dir
     socket=$(state)/routing/$1/$2 dir=$(state)/$process
@@ -39,7 +42,7 @@ start_routing_process() {
     setsid nice -n -10 nsenter --net="/run/netns/$(namespace "$1")" "${@:3}" </dev/null >>"$dir/log" 2>&1 9>&- &
     process "$!" >"$dir/pid" || true
     disown
-    within 30 test -S "$socket" || die "${3##*/} did not start on $1: $(tail -n 5 "$dir/log")"
+    within 30 is_listening "$1" "$socket" || die "${3##*/} did not start on $1: $(tail -n 5 "$dir/log")"
 }
 
 # end_routing NAME SIGNAL

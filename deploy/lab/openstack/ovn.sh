@@ -11,7 +11,7 @@ openstack_ovn() {
         rm -f "$cloud/$side.db"
         ovsdb-tool create "$cloud/$side.db" "$root/usr/share/ovn/ovn-$side.ovsschema"
         start_server "ovn-$side" ovsdb-server --remote "punix:$cloud/$side.sock" --unixctl none "$cloud/$side.db"
-        await_server "ovn-$side" test -S "$cloud/$side.sock"
+        await_server "ovn-$side" ovsdb-client list-dbs "unix:$cloud/$side.sock"
     done
     ovsdb-client transact "unix:$cloud/nb.sock" '["OVN_Northbound", {"op": "insert", "table": "NB_Global", "row": {}}]' >/dev/null
     for host in $(hosts); do
