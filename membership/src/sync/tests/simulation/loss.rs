@@ -60,6 +60,23 @@ impl World {
         }
     }
 
+    /// Stops expecting the writes of restored nodes that only this removed node still has.
+    pub(super) fn forget_left_on(&mut self, removed: usize) {
+        let mut acknowledged = std::mem::take(&mut self.acknowledged);
+        let kept: Vec<&Replica> = self.members().map(|node| node.sync.replica()).collect();
+        acknowledged.retain_mut(|ack| {
+            let is_writer = |node: &Node| match &ack.mark {
+                Mark::Facts { origin, .. } => *origin == node.id,
+                Mark::Intents { dots, .. } => dots.iter().all(|(_, dot)| dot.writer == node.id),
+            };
+            let mut copy = Ack { mark: ack.mark.clone() };
+            let is_left = self.members().any(|node| node.restored && is_writer(node))
+                && self.survives(&mut copy, &[self.nodes[removed].sync.replica()]);
+            !is_left || self.survives(ack, &kept)
+        });
+        self.acknowledged = acknowledged;
+    }
+
     fn retain_surviving(&mut self, held: &[&Replica]) {
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
         acknowledged.retain_mut(|ack| self.survives(ack, held));

@@ -157,6 +157,7 @@ impl World {
         // One cutoff serves all scopes, so a write below it may still have reached no other node.
         let received: BTreeSet<Dot> = self.members().flat_map(|member| member.dots_from(id)).collect();
         self.crash(node);
+        self.forget_left_on(node);
         self.cut.clear();
         let counts = |ack: &Ack| match &ack.mark {
             Mark::Facts { origin, .. } => *origin != id,

@@ -165,6 +165,7 @@ fn converges_after_short_fault_burst_4() {
 /// * 250892182: a restored node writes an object whose tombstone only some nodes have collected.
 /// * 4099802351: one peer returns a fact to a restored node, and another has only its withdrawal.
 /// * 59777: a restored node first meets a peer that also missed its last facts.
+/// * 3008376422: only a removed node has a restored node's write, so the checker must not expect it.
 #[test]
 fn regression_seeds_pass() {
     for seed in [20_050, 20_069, 3_630_624_995, 3_630_625_424, 4_066_417_105, 250_892_182] {
@@ -180,5 +181,7 @@ fn regression_seeds_pass() {
         ..burst_profile(100_155)
     };
     World::new(100_155, faults).run();
-    World::new(59_777, burst_profile(59_777)).run();
+    for seed in [59_777, 3_008_376_422] {
+        World::new(seed, burst_profile(seed)).run();
+    }
 }
