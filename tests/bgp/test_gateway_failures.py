@@ -109,15 +109,16 @@ class Failures(Survival):
             self.await_only("fab2")
 
     @lab.long
-    def test_udp_sessions_keep_their_backends_when_a_node_fails(self):
-        with self.udp_sessions() as check, self.interrupted("off"):
+    def test_udp_sessions_keep_their_backends_when_a_node_fails_and_returns(self):
+        with self.udp_sessions() as check, ExitStack() as during_return, self.interrupted("off"):
             self.await_only("fab2")
             check()
+            during_return.enter_context(repeating(check))
 
     @lab.long
     def test_udp_sessions_keep_their_backends_when_a_node_is_added(self):
         self.addCleanup(self.site.apply, nodes=NODES)
-        with self.udp_sessions():
+        with self.udp_sessions() as check, repeating(check):
             self.site.apply(nodes=lab.HOSTS)
             self.site.await_ready()
 

@@ -84,6 +84,8 @@ struct Channels {
     sender: Arc<ServiceSender>,
     monitor: GatewayMonitor,
     nat: NatTables,
+    /// Whether the previous daemon has left the programs of a gateway node attached.
+    was_gateway_node: bool,
     flow_events: Option<FlowEvents>,
 }
 
@@ -201,11 +203,13 @@ impl Startup<'_> {
         datapath.set_packages(Box::new(move |digest| packages.get(digest)));
         let (punts, sender) = datapath.services()?;
         let logs_flows = self.config.flow_log.path.is_some();
+        let hooks = datapath.reader().status().hooks;
         let channels = Channels {
             punts,
             sender: sender.into(),
             monitor: datapath.gateway_monitor()?,
             nat: datapath.nat_tables()?,
+            was_gateway_node: hooks.iter().any(|hook| hook.program == "from_outside"),
             flow_events: logs_flows.then(|| datapath.flow_events()).transpose()?,
         };
         Ok((datapath, channels))
@@ -322,6 +326,7 @@ impl Startup<'_> {
             sender,
             monitor,
             nat,
+            was_gateway_node,
             flow_events,
         } = channels;
         if let Some((events, path)) = flow_events.zip(config.flow_log.path.clone()) {
@@ -350,7 +355,10 @@ impl Startup<'_> {
         tasks.spawn_graceful("DHCP and DNS", |_| {
             services::run(endpoints.clone(), punts, sender, hold)
         });
-        tasks.spawn("the gateway task", gateway::run(endpoints.clone(), monitor, nat, held));
+        tasks.spawn(
+            "the gateway task",
+            gateway::run(endpoints.clone(), monitor, nat, held, was_gateway_node),
+        );
     }
 }
 

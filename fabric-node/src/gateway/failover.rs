@@ -11,6 +11,7 @@ use overlay::forwarding::edge::NodeState;
 use overlay::view::edge::SINCE;
 use tokio::time::{Instant, sleep};
 
+use super::inbound::takes_udp_sessions;
 use crate::api::types::error::ApiError;
 use crate::api::types::nodes::NodeDrained;
 use crate::endpoint::local::LocalEndpoints;
@@ -22,13 +23,17 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a starting node waits for its encrypted tunnels. WireGuard repeats a lost handshake every 5 s.
 const TUNNEL_WAIT: Duration = Duration::from_secs(15);
+/// How long a node waits after a boot for the hosts to connect and report their UDP sessions, which takes about 2 s.
+const SESSION_WAIT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
+/// `was_node`: only the daemon has restarted, so the maps are already those of a gateway node.
+pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor, was_node: bool) {
     let reconcile = &local.context.reconcile;
     let (mut applied, mut wanted, mut programmed) = (reconcile.applied(), BTreeMap::new(), BTreeMap::new());
     let (mut members, mut dead) = (local.membership.members_changed(), BTreeSet::new());
     let (mut bgp, mut bgp_changed, started) = (WantedBgp::default(), false, Instant::now());
     let count = |wanted: &BTreeMap<_, _>, bgp: &WantedBgp| wanted.len() + bgp.nodes.len() + bgp.prefixes.len();
+    let lacks_sessions = !was_node && takes_udp_sessions(reconcile);
     applied.mark_changed();
     loop {
         let (before, mut changed) = (count(&wanted, &bgp), applied.borrow_and_update().has_changed());
@@ -51,7 +56,8 @@ pub(super) async fn run(local: &LocalEndpoints, mut monitor: GatewayMonitor) {
             };
             bgp.is_complete = is_complete;
         }
-        let is_starting = started.elapsed() < TUNNEL_WAIT && lacks_tunnel(local, &dead);
+        let is_starting = started.elapsed() < SESSION_WAIT && lacks_sessions
+            || started.elapsed() < TUNNEL_WAIT && lacks_tunnel(local, &dead);
         let drained = is_starting || is_drained(&local.membership);
         let statuses = monitor.round(&wanted, drained).await;
         bgp_changed |= bgp_round(local, &mut monitor, &bgp, drained).await;

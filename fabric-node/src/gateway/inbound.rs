@@ -11,6 +11,7 @@ use membership::id::NodeId;
 use membership::service::Liveness;
 use overlay::forwarding::Location;
 use overlay::name::{DomainName, Mac, Vni};
+use overlay::object::load_balancer::ServiceProtocol;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -82,6 +83,22 @@ pub(super) async fn run(context: &Context, tables: Arc<NatTables>) {
         }
         reported = join_all(updates).await.into_iter().collect();
     }
+}
+
+/// Whether this host may take over UDP sessions from another gateway node. It would hash an unreported session again, and
+/// so move it if the backends have changed.
+pub(super) fn takes_udp_sessions(reconcile: &Handle) -> bool {
+    let content = reconcile.directory.read();
+    let edges = content.domains.values().map(|domain| &domain.edge);
+    edges
+        .filter(|edge| {
+            edge.gateways
+                .values()
+                .any(|it| it.position().is_some() && it.nodes.len() > 1)
+        })
+        .filter(|edge| edge.frontends().any(|it| it.network.is_none()))
+        .flat_map(|edge| edge.balancers.values())
+        .any(|balancer| balancer.spec.ports.iter().any(|it| it.protocol == ServiceProtocol::Udp))
 }
 
 fn domains(reconcile: &Handle, here: NodeId) -> Vec<Domain> {

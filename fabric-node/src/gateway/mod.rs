@@ -20,10 +20,16 @@ use self::allocator::Allocator;
 use self::held::Held;
 use crate::endpoint::local::LocalEndpoints;
 
-pub(crate) async fn run(local: Arc<LocalEndpoints>, monitor: GatewayMonitor, tables: NatTables, held: Held) {
+pub(crate) async fn run(
+    local: Arc<LocalEndpoints>,
+    monitor: GatewayMonitor,
+    tables: NatTables,
+    held: Held,
+    was_node: bool,
+) {
     let (tables, (measured, used)) = (Arc::new(tables), watch::channel(PortUse::new()));
     tokio::select! {
-        () = failover::run(&local, monitor) => {}
+        () = failover::run(&local, monitor, was_node) => {}
         () = sweep::run(&local, tables.clone(), measured) => {}
         () = inbound::run(&local.context, tables.clone()) => {}
         () = Allocator::new(&local, &tables, held, used).run() => {}

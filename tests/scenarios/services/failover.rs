@@ -1,8 +1,9 @@
 //! The active role moves from fab1 to fab2 and back under 1,000 TCP connections, and none is reset.
 
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use fabric_tests::deadline::{DEADLINE, eventually};
 use fabric_tests::netns::output;
 use fabric_tests::sandbox::contains;
@@ -21,7 +22,53 @@ pub(super) fn steps() -> Vec<Step<World>> {
             "silent_clients_of_a_backend_on_a_lost_gateway_node_are_reset",
             lost_backend,
         ),
+        step(
+            "udp_sessions_keep_their_backend_when_the_preferred_node_returns",
+            returning_node,
+        ),
     ]
+}
+
+/// The sessions are older than the second backend, so a node that hashed them again would move about half.
+fn returning_node(world: &World) -> Result<()> {
+    let site = Site::start(world, "return", "vxlan", &["fab3", "fab2"])?;
+    let balancer = |count| {
+        let addresses = Vec::from_iter(site.vms[..count].iter().map(|vm| items(vm.nic.addresses())));
+        site.balancer(&format!("addresses: [{}]", addresses.join(", ")), "")
+    };
+    site.tenant.apply(&[site.gateway("mode: nat"), balancer(1)])?;
+    site.active("fab1", true)?;
+    let ([ipv4, ipv6], mut sessions) = (site.public(), Vec::new());
+    for frontend in [ipv4; 32].into_iter().chain([ipv6]) {
+        let socket = udp(&world.remote, (frontend, PORT))?;
+        sessions.push((eventually("a session opens", || query(&socket))?, socket));
+    }
+    site.tenant.apply(&[balancer(2)])?;
+    eventually("the standby node knows the youngest session", || {
+        ensure!(world.map_has("fab2", "CHOICES", ipv6)?, "it does not");
+        Ok(())
+    })?;
+    world.lab.sh(&["off", "fab1"])?;
+    site.active("fab2", true)?;
+    // A failover may lose a datagram.
+    let probe = || {
+        sessions.iter().try_for_each(|(first, socket)| {
+            let reply = eventually("a session continues", || query(socket))?;
+            ensure!(reply == *first, "{first} has become {reply}");
+            Ok(())
+        })
+    };
+    probe().context("after the failover")?;
+    during(Duration::from_millis(2), probe, || {
+        // As on a real host, the external interface exists before the daemon starts.
+        thread::scope(|scope| {
+            let start = scope.spawn(|| world.lab.sh(&["start", "fab1"]));
+            eventually("fab1 has its external interface", || world.plug("fab1"))?;
+            start.join().map_err(|_| anyhow!("the start panicked"))?
+        })?;
+        site.active("fab1", true)?;
+        site.active("fab2", false)
+    })
 }
 
 /// No packet of these connections has passed another host.

@@ -23,8 +23,9 @@ use crate::table::tables::address;
 
 /// The key of this host in `BGP_NODES`.
 const OWN_KEY: Address = [0; 16];
-/// Rounds for which a new prefix is only a last resort, while the other hosts apply the same change.
-const SETTLING_ROUNDS: u64 = 10;
+/// Rounds for which a new prefix is only a last resort, while the other hosts apply the same change and then, within a
+/// second, report their UDP sessions to this node.
+const SETTLING_ROUNDS: u64 = 20;
 
 /// This host's part in all gateways that use BGP.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
