@@ -20,6 +20,10 @@ BURST = 200
 REPORT_SECONDS = 6
 
 
+def peer_state(name, host):
+    return next(peer["state"] for peer in lab.query("peers", host) if peer["name"] == name)
+
+
 class Survival(Case):
     @contextmanager
     def long_connections(self):
@@ -113,6 +117,8 @@ class Failures(Survival):
         with self.udp_sessions() as check, ExitStack() as during_return, self.interrupted("off"):
             self.await_only("fab2")
             check()
+            # Hosts repeat their reports only to a node that they have missed, and a lab host boots too quickly.
+            eventually(lambda: {peer_state("fab1", host) for host in ("fab2", "fab3")}, {"dead"})
             during_return.enter_context(repeating(check))
 
     @lab.long

@@ -16,17 +16,19 @@ use super::web::{PORT, query, udp};
 use super::world::{REMOTE, World, items};
 
 pub(super) fn steps() -> Vec<Step<World>> {
-    vec![
+    let mut steps = vec![
         step("drain_and_gateway_failures_reset_no_connection", failures),
         step(
             "silent_clients_of_a_backend_on_a_lost_gateway_node_are_reset",
             lost_backend,
         ),
-        step(
-            "udp_sessions_keep_their_backend_when_the_preferred_node_returns",
-            returning_node,
-        ),
-    ]
+    ];
+    let returning = step(
+        "udp_sessions_keep_their_backend_when_the_preferred_node_returns",
+        returning_node,
+    );
+    steps.extend(tiered(None, Some(returning)));
+    steps
 }
 
 /// The sessions are older than the second backend, so a node that hashed them again would move about half.
@@ -59,6 +61,8 @@ fn returning_node(world: &World) -> Result<()> {
         })
     };
     probe().context("after the failover")?;
+    // Hosts repeat their reports only to a node that they have missed, and a lab host boots too quickly for that.
+    world.lab.wait_peer(&["fab2", "fab3"], "fab1", "dead")?;
     during(Duration::from_millis(2), probe, || {
         // As on a real host, the external interface exists before the daemon starts.
         thread::scope(|scope| {
