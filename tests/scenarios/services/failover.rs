@@ -39,7 +39,13 @@ fn returning_node(world: &World) -> Result<()> {
         site.balancer(&format!("addresses: [{}]", addresses.join(", ")), "")
     };
     site.tenant.apply(&[site.gateway("mode: nat"), balancer(1)])?;
-    site.active("fab1", true)?;
+    // Until then fab2 may answer for the addresses, and know a session without a report.
+    eventually("fab2 defers to fab1", || {
+        let status = site.status("fab2", "gateway out")?;
+        let is_ready = status["nodes"][0]["state"] == "ready";
+        ensure!(is_ready && status["active"] == "fab1", "{status}");
+        Ok(())
+    })?;
     let ([ipv4, ipv6], mut sessions) = (site.public(), Vec::new());
     for frontend in [ipv4; 32].into_iter().chain([ipv6]) {
         let socket = udp(&world.remote, (frontend, PORT))?;
