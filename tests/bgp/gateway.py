@@ -120,12 +120,13 @@ class Site:
 
     def await_ready(self):
         """Waits until every node carries traffic over both its links."""
-        self.await_active(self.nodes)
         expected = [sorted(self.prefixes)] * len(self.nodes)
         eventually(lambda: [sorted(node["announced"]) for node in self.status()["bgp"]], expected)
         for node in self.nodes:
             eventually(lambda node=node: self.learned(node), dict.fromkeys(["0.0.0.0/0", "::/0"], ["up0", "up1"]))
         self.await_links(links(*self.nodes))
+        # After the nodes' own reports: for two probes, the others still see a restarted node in its former state.
+        self.await_active(self.nodes)
         eventually(self.conditions, set())
 
 
