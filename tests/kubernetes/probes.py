@@ -76,6 +76,16 @@ class Probe(NamedTuple):
     port: int
     protocol: str = "tcp"
 
+    @contextmanager
+    def connect_from(self, port):
+        """Other sockets may have the same source port."""
+        with self.source.socket(family_of(self.address), self.protocol) as client:
+            client.settimeout(ANSWER_SECONDS)
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            client.bind(("", port))
+            client.connect((self.address, self.port))
+            yield client
+
 
 class Answer(NamedTuple):
     server: str

@@ -8,13 +8,14 @@ import json
 import os
 import re
 from collections import defaultdict
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from itertools import permutations, product
 from pathlib import Path
 from typing import NamedTuple
 
 import cluster
 from cluster import IS_REFERENCE, NODES, Case, cluster_ips, container, create, fab1, fab2, kubectl, manifest
-from probes import FAMILIES, PROTOCOLS, Machine, assert_transfers, by_family, exchange, probes
+from probes import FAMILIES, PROTOCOLS, Machine, assert_transfers, by_family, exchange, family_of, probes
 
 import lab
 from lab import ip
@@ -192,6 +193,20 @@ class Comparison(Case):
             expected = [expectation(line) for line in RESULTS.read_text().splitlines() if line.split()[0] == name]
             with self.subTest(name):
                 lab.eventually(lambda service=service: self.observe(service), expected, 5)
+
+    def test_node_reaches_one_backend_by_two_ways_from_one_port(self):
+        service = self.add_row("two-ways", Row(FIRST, EXTERNAL_LOCAL), 100)
+        direct = self.node_port_probes(service, [fab2], [fab1])
+        addresses = cluster.external_ips(service)
+        tunnelled = [probe._replace(address=addresses[family_of(probe.address)], port=8000) for probe in direct]
+        self.servers.expect(direct + tunnelled)
+        for number, order in enumerate(permutations([direct, tunnelled])):
+            for port, paths in product([5000 + number, 61000 + number], zip(*order, strict=True)):
+                with self.subTest(port=port, paths=paths), ExitStack() as stack:
+                    clients = []
+                    for probe in paths:
+                        clients.append(stack.enter_context(probe.connect_from(port)))
+                        self.assertEqual({exchange(client).server for client in clients}, {"web1"})
 
     def test_large_transfers_with_the_policy_local(self):
         service = self.service(type="NodePort", target=81, **EXTERNAL_LOCAL)

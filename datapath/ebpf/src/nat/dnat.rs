@@ -43,6 +43,7 @@ pub fn internal(packet: &mut Packet, walk: &mut Walk) -> Result<(), Reason> {
         };
         match balance::service(walk) {
             Some(service) if !walk.relayed && same(mac_words(&service.router_mac), to) => open_service(walk, service)?,
+            _ if flags != 0 && host_port::has_way_through_domain(walk) => ports::change_source(walk, flags)?,
             _ if flags != 0 || clashes(walk) => ports::keep_source(walk, flags)?,
             _ => {}
         }

@@ -39,6 +39,14 @@ pub fn avoid_ephemeral(walk: &mut Walk, flags: u32) -> Result<(), Reason> {
     keep(walk, flags, FIRST_PORT..FIRST_EPHEMERAL, walk.owner.domain)
 }
 
+/// As [`avoid_ephemeral`], but a port that is below those ranges changes too.
+#[inline(always)]
+pub fn change_source(walk: &mut Walk, flags: u32) -> Result<(), Reason> {
+    set_range(walk, flags, FIRST_PORT..FIRST_EPHEMERAL, walk.owner.domain);
+    walk.nat.search.position = (walk.nat.subject.ports >> 16) % (FIRST_EPHEMERAL - FIRST_PORT);
+    run(walk, true)
+}
+
 /// Like [`keep_source`], for a connection of the host's own stack, among the ports of mode `host`.
 #[inline(always)]
 pub fn keep_host_port(walk: &mut Walk, first: u32) -> Result<(), Reason> {
@@ -47,17 +55,22 @@ pub fn keep_host_port(walk: &mut Walk, first: u32) -> Result<(), Reason> {
 
 #[inline(always)]
 fn keep(walk: &mut Walk, flags: u32, Range { start: first, end }: Range<u32>, reply_domain: u32) -> Result<(), Reason> {
-    let search = &mut walk.nat.search;
-    (search.block_size, search.first, search.ports) = (0, first, end - first);
-    (search.common, search.gap) = (0, 0);
-    (search.flags, search.reply_domain) = (flags, reply_domain);
-    let port = walk.nat.subject.ports >> 16;
+    set_range(walk, flags, first..end, reply_domain);
+    let (port, search) = (walk.nat.subject.ports >> 16, &mut walk.nat.search);
     search.position = if port < end {
         port.wrapping_sub(first)
     } else {
         (port - end) % search.ports.max(1)
     };
     run(walk, true)
+}
+
+#[inline(always)]
+fn set_range(walk: &mut Walk, flags: u32, range: Range<u32>, reply_domain: u32) {
+    let search = &mut walk.nat.search;
+    (search.block_size, search.first, search.ports) = (0, range.start, range.end - range.start);
+    (search.common, search.gap) = (0, 0);
+    (search.flags, search.reply_domain) = (flags, reply_domain);
 }
 
 /// Allocates an SNAT port: from `first_host_port` up, or from the endpoint's blocks if that is 0. Sets `Nat::held` if the packet

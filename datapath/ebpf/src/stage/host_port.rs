@@ -1,13 +1,15 @@
 //! The transparent host port, which connects local endpoints to all of the host's addresses and to the clients that it forwards.
 //!
-//! A forwarded connection gets a translation that changes nothing, by which its replies are recognized.
+//! A forwarded connection gets a translation that usually changes nothing, by which its replies are recognized.
 
-use datapath_common::StationKey;
 use datapath_common::nat::{
     TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_RELAYED, TRANSLATION_REPLY, TRANSLATION_SNAT,
 };
+use datapath_common::{ROUTE_VIA, StationKey};
 
+use super::route;
 use crate::base::entry;
+use crate::base::headers::protocol;
 use crate::base::maps::HOST_ADDRESSES;
 use crate::base::walk::Walk;
 use crate::base::words::copy;
@@ -20,6 +22,16 @@ pub fn is_forwarded(walk: &mut Walk) -> bool {
         copy(&mut walk.nat.table_key.address, &walk.key.source);
         find(walk).is_none()
     }
+}
+
+/// Whether a forwarded client can also reach its server through the domain, as another host does. The same source port may
+/// then arrive by both ways, and the server would see one connection.
+#[inline(never)]
+pub fn has_way_through_domain(walk: &Walk) -> bool {
+    matches!(walk.key.protocol as u8, protocol::TCP | protocol::UDP)
+        && entry::source()
+            .and_then(|(_, segment)| route::lookup(segment.router, &walk.key.source, walk.ip.v4()))
+            .is_some_and(|route| route.kind == ROUTE_VIA)
 }
 
 /// The host port, if a routed packet is for it. Connections through a gateway stay there.
