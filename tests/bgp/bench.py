@@ -85,7 +85,7 @@ class Gateways(gateway.Case):
         return flowing(self.site.servers, self.site.paths() * FLOWS_PER_PATH, interval=0.01)
 
     def busier_share(self, name):
-        counts = [self.spread(path, CONNECTIONS) for path in self.site.paths(name)]
+        counts = [self.site.spread(path, CONNECTIONS) for path in self.site.paths(name)]
         return max(100 * sum(each[link] for link in links(node)) / each.total() for each in counts for node in NODES)
 
     def lost_in_drain(self):

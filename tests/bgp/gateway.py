@@ -84,6 +84,10 @@ class Site:
         backends = dict(selector=dict(matchLabels=dict(backend="yes")))
         yield "LoadBalancer", "web", dict(addresses=BALANCER, ports=ports, backends=backends)
 
+    def give_floating_ips(self, holder):
+        specs = [dict(gateway="out", address=address, endpoint=holder) for address in FLOATING]
+        lab.apply(self.name, ("FloatingIP", "ipv4", specs[0]), ("FloatingIP", "ipv6", specs[1]))
+
     def paths(self, *names):
         table = [
             ("snat", self.namespace("client"), REMOTE, SNAT),
@@ -114,9 +118,20 @@ class Site:
         for prefix in self.prefixes:
             eventually(lambda prefix=prefix: router_links(prefix), expected)
 
-    def await_active(self, nodes, hosts=("fab2", "fab3")):
-        for host in hosts:
-            eventually(lambda host=host: self.status(host).get("active"), ",".join(nodes))
+    def spread(self, path, count=64):
+        """Opens connections, and counts them by the router's link to or from the gateway."""
+        counters = f"inet fabric_lab {'syn_out' if path.client == 'remote' else 'syn_in'}"
+        lab.run("router", "nft", f"flush set {counters}")
+        with ExitStack() as stack:
+            exchange([stack.enter_context(Connection(self.servers, path)) for _ in range(count)])
+        elements = json.loads(lab.run("router", "nft", "-j", f"list set {counters}"))["nftables"][1]["set"]["elem"]
+        return Counter({each["elem"]["val"]: each["elem"]["counter"]["packets"] for each in elements})
+
+    def await_active(self, nodes):
+        """The status has one node's view. Other hosts follow within two probes, which only their traffic shows."""
+        eventually(lambda: self.status().get("active"), ",".join(nodes))
+        for path in self.paths("snat-on-node", "floating-out"):
+            eventually(lambda path=path: {link.split("-")[0] for link in self.spread(path, 32)}, set(nodes))
 
     def await_ready(self):
         """Waits until every node carries traffic over both its links."""
@@ -125,7 +140,6 @@ class Site:
         for node in self.nodes:
             eventually(lambda node=node: self.learned(node), dict.fromkeys(["0.0.0.0/0", "::/0"], ["up0", "up1"]))
         self.await_links(links(*self.nodes))
-        # After the nodes' own reports: for two probes, the others still see a restarted node in its former state.
         self.await_active(self.nodes)
         eventually(self.conditions, set())
 
@@ -163,19 +177,10 @@ class Case(unittest.TestCase):
                 exchange([connection])
                 exchange_datagrams(self.site.servers, path, client)
 
-    def spread(self, path, count=64):
-        """Opens connections, and counts them by the router's link to or from the gateway."""
-        counters = f"inet fabric_lab {'syn_out' if path.client == 'remote' else 'syn_in'}"
-        lab.run("router", "nft", f"flush set {counters}")
-        with ExitStack() as stack:
-            exchange([stack.enter_context(Connection(self.site.servers, path)) for _ in range(count)])
-        elements = json.loads(lab.run("router", "nft", "-j", f"list set {counters}"))["nftables"][1]["set"]["elem"]
-        return Counter({each["elem"]["val"]: each["elem"]["counter"]["packets"] for each in elements})
-
     def assert_spread(self, name, expected):
         """The chance that 64 connections miss one of four links is below one in ten million."""
         for path in self.site.paths(name):
-            self.assertEqual(set(self.spread(path)), expected, path)
+            self.assertEqual(set(self.site.spread(path)), expected, path)
 
     def fail_link(self, host, link, how):
         self.addCleanup(lab.lab_sh, "bgp", "link", host, link, "up")

@@ -21,12 +21,11 @@ from gateway import (
     dual_stack,
     links,
 )
-from traffic import PAYLOAD, PORT, Connection, exchange, exchange_datagrams, readable, repeating
+from traffic import PAYLOAD, PORT, TCP_REPAIR, Connection, exchange, exchange_datagrams, readable, repeating
 
 import lab
 from lab import eventually
 
-TCP_REPAIR = 19
 DEFAULTS = "0.0.0.0/0", "::/0"
 NEXT_HOP = r"via fe80::ff:fe00:[12] dev (up[01])"
 SPECIFIC = f"{REMOTE[0]}/32", f"{REMOTE[1]}/128"
@@ -45,7 +44,7 @@ class Gateway(Case):
 
     def test_connections_spread_over_nodes_and_links(self):
         for path in self.site.paths("snat", "balancer"):
-            counts = self.spread(path, 1000)
+            counts = self.site.spread(path, 1000)
             for node in NODES:
                 self.assertAlmostEqual(sum(counts[link] for link in links(node)), 500, delta=100, msg=(path, counts))
             self.assertGreater(min(counts[link] for link in links(*NODES)), 150, (path, counts))
@@ -96,12 +95,8 @@ class Gateway(Case):
     def test_first_replies_reach_the_former_holder_of_a_floating_ip(self):
         """About half of the replies arrive at a node that has seen no packet of their flow."""
 
-        def give_to(holder):
-            specs = [dict(gateway="out", address=address, endpoint=holder) for address in FLOATING]
-            lab.apply(self.site.name, ("FloatingIP", "ipv4", specs[0]), ("FloatingIP", "ipv6", specs[1]))
-
         def lost_replies(former, new):
-            give_to(former)
+            self.site.give_floating_ips(former)
             with ExitStack() as stack:
                 requests = []
                 for path in dual_stack("floating-out", self.site.namespace(former), REMOTE, FLOATING) * 32:
@@ -109,7 +104,7 @@ class Gateway(Case):
                     client.send(PAYLOAD)
                     server = readable(self.site.servers.udp, path)
                     requests.append((client, server, server.recvfrom(len(PAYLOAD))[1]))
-                give_to(new)
+                self.site.give_floating_ips(new)
                 for _, server, peer in requests:
                     server.sendto(PAYLOAD, peer)
                 # The former holder is asked for these flows too, and must return them.
@@ -117,7 +112,7 @@ class Gateway(Case):
                 self.assert_works(dual_stack("floating-out", self.site.namespace(new), REMOTE, FLOATING), flows=4)
                 return len(requests) - len(select.select([client for client, *_ in requests], [], [], 0)[0])
 
-        self.addCleanup(give_to, "floating")
+        self.addCleanup(self.site.give_floating_ips, "floating")
         # Below the ephemeral ports, so that no other flow has the same tuple.
         ports = count(10000)
         # A loaded machine may take longer for the apply than the former holder is asked.

@@ -14,6 +14,7 @@ PORT = 7000
 PAYLOAD = b"fabric test payload"
 # Longer than a loaded machine delays a packet.
 TIMEOUT = 5
+TCP_REPAIR = 19
 
 
 @dataclass(frozen=True)
@@ -73,8 +74,8 @@ def check_source(path, peer):
 
 
 class Connection:
-    def __init__(self, servers, path):
-        self.path, client = path, path.connect(socket.SOCK_STREAM)
+    def __init__(self, servers, path, source_port=0):
+        self.path, client = path, path.connect(socket.SOCK_STREAM, source_port)
         listener = readable(servers.tcp, path)
         accepted, peer = listener.accept()
         self.server, self.ends = servers.tcp[listener], [client, accepted]

@@ -197,6 +197,11 @@ pub fn commit(walk: &mut Walk, tunnel: bool, here: bool) {
     if reply {
         walk.flow.flags |= FLOW_REPLY;
     }
+    // A segment from outside may belong to a newer connection, so the workload's answer decides (`stale::is_denied`).
+    if state == Some(State::Reset) && walk.nat.inbound && !walk.is_syn() {
+        walk.cache = false;
+        return;
+    }
     let next = match state {
         // A non-first fragment has no TCP flags.
         Some(state) => state.step(if walk.ip.is(IP_LATER) { 0 } else { walk.ip.tcp }, reply),

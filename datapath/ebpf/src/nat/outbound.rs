@@ -39,7 +39,9 @@ pub fn from_workload(walk: &mut Walk) -> Result<(), Reason> {
     if !walk.nat.stateful {
         choose_source(walk, gateway)?;
     }
-    if external(&walk.nat.leaves.source, walk.ip.v4()).is_none_or(|it| it.domain != walk.owner.domain) {
+    if stale::is_denied(walk)
+        || external(&walk.nat.leaves.source, walk.ip.v4()).is_none_or(|it| it.domain != walk.owner.domain)
+    {
         return Err(stale::end(walk));
     }
     match choose_node(walk, gateway)? {

@@ -1,8 +1,8 @@
 //! Ends connections that have lost their translation. The daemon marks most of them (`TRANSLATION_DEAD`).
 
 use datapath_common::Reason;
-use datapath_common::connection::RST;
-use datapath_common::nat::TRANSLATION_DEAD;
+use datapath_common::connection::{FLAGS, RST, State, elapsed};
+use datapath_common::nat::{TRANSLATION_DEAD, TRANSLATION_INBOUND, TRANSLATION_SERVICE};
 
 use super::entries;
 use crate::base::headers::protocol;
@@ -11,10 +11,26 @@ use crate::base::walk::{ANSWER_RESET, Walk};
 use crate::base::words::copy;
 use crate::conntrack::connection;
 
+/// Seconds after a RST in which the connection's own segments may still be under way.
+const RESET_IDLE: u32 = 2;
+
 /// Whether the packet's translation is marked as dead.
 #[inline(always)]
 pub fn is_dead(walk: &Walk) -> bool {
     walk.nat.stateful && walk.nat.entry.flags & TRANSLATION_DEAD != 0
+}
+
+/// Whether a backend answers an outside client's segment with a RST, some time after their connection was reset. The
+/// segment may be of a newer connection with the same tuple, which another gateway node has given to another backend.
+/// If the RST is dropped and the translation removed, the client's retransmission starts a search for that backend.
+#[inline(always)]
+pub fn is_denied(walk: &Walk) -> bool {
+    const FROM_OUTSIDE: u32 = TRANSLATION_INBOUND | TRANSLATION_SERVICE;
+    walk.tracked.state == State::Reset as u32
+        && walk.ip.tcp & FLAGS == RST
+        && walk.nat.stateful
+        && walk.nat.entry.flags & FROM_OUTSIDE == FROM_OUTSIDE
+        && elapsed(walk.tracked.seen, walk.now) >= RESET_IDLE
 }
 
 /// Whether the packet is a TCP segment that a reset may answer.

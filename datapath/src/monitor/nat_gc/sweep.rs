@@ -9,8 +9,8 @@ use aya::Pod;
 use datapath_common::ConnectionKey;
 use datapath_common::connection::{State, elapsed};
 use datapath_common::nat::{
-    HOST_DOMAIN, SEARCH_FAILURES, StationChoice, TRANSLATION_DEAD, TRANSLATION_GRACE, TRANSLATION_INBOUND,
-    TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT, Translation,
+    HOST_DOMAIN, SEARCH_FAILURES, StationChoice, TRANSLATION_DEAD, TRANSLATION_FLOATING, TRANSLATION_GRACE,
+    TRANSLATION_INBOUND, TRANSLATION_ORPHAN, TRANSLATION_REPLY, TRANSLATION_SERVICE, TRANSLATION_SNAT, Translation,
 };
 
 use super::departed::Departed;
@@ -88,9 +88,11 @@ impl<'a> Sweep<'a> {
     fn targets(&mut self, domain: u32) -> Option<Rc<[Targets; 2]>> {
         let edges = self.edges.as_ref().filter(|_| domain != HOST_DOMAIN)?;
         let compute = || {
-            edges
-                .each_ref()
-                .map(|it| it.get(&domain).map(|it| Targets::of(it)).unwrap_or_default())
+            edges.each_ref().map(|it| {
+                it.get(&domain)
+                    .map(|it| Targets::with_port_blocks(it))
+                    .unwrap_or_default()
+            })
         };
         Some(self.targets.entry(domain).or_insert_with(|| compute().into()).clone())
     }
@@ -103,12 +105,13 @@ impl<'a> Sweep<'a> {
             (zone_of(&key, &entry), workload_of(&key, &entry)),
         );
         let arriving = entry.vni == IMPORTED_VNI && elapsed(entry.created, self.started) < ARRIVAL_TIME;
+        let is_remote = |targets: &Targets| targets.remote.contains(&workload) || targets.has_remote_port(&entry);
         if let Some([older, newer]) = targets.as_deref()
-            && (older.remote.contains(&workload) || newer.remote.contains(&workload))
+            && (is_remote(older) || is_remote(newer))
         {
-            // The endpoint is moving or has moved. Its former host needs the translation until the gateway node learns
-            // of the move. After that, the entry would misdirect new connections with the same ports.
-            let left = !arriving && older.remote.contains(&workload) && newer.remote.contains(&workload);
+            // The endpoint or its port block is moving or has moved. The former host needs the translation until the
+            // gateway node learns of the move. After that, the entry would misdirect new connections with the same ports.
+            let left = !arriving && is_remote(older) && is_remote(newer);
             return if left { remove(map, key, entry) } else { Ok(()) };
         }
         // Until the endpoint has its port, this host may know neither its network nor its gateway and load balancers.
@@ -148,6 +151,10 @@ impl<'a> Sweep<'a> {
             Some(_) if key.ip_protocol() != TCP => self.retire(key, entry),
             // The last FIN may be unacknowledged. Its sender retransmits it, and so needs no tickle ACK.
             Some(_) if state == State::Closed => mark_dead(map, key, entry).map(drop),
+            // The SYN of a new connection with this tuple may not pass this host, while its other packets do.
+            Some(_) if state == State::Reset && entry.flags & (TRANSLATION_INBOUND | TRANSLATION_FLOATING) != 0 => {
+                remove(map, key, entry)
+            }
             Some(targets) if state != State::Reset => self.reset(map, &targets, key, entry),
             _ => Ok(()),
         }

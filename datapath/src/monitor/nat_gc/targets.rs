@@ -1,9 +1,12 @@
 //! Checks a domain's NAT translations against its current endpoints, backends and external addresses.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, Gateway};
 use datapath_common::nat::{
-    NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_SERVICE, TRANSLATION_SNAT,
-    TRANSLATION_TFTP, Translation,
+    NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE,
+    TRANSLATION_SNAT, TRANSLATION_TFTP, Translation,
 };
 use datapath_common::{Address, ConnectionKey, HERE, StationKey};
 
@@ -30,6 +33,19 @@ pub(super) struct Workload {
 /// A conntrack zone, and an address in it.
 pub(super) type ZonedAddress = (u32, Address);
 
+/// The first and the last port of each block.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct PortBlocks(BTreeMap<SocketAddr, SocketAddr>);
+
+impl PortBlocks {
+    /// Whether one of them has a forward translation's SNAT port.
+    fn contain(&self, entry: &Translation) -> bool {
+        let port = SocketAddr::new(ip(entry.opposite.destination), entry.opposite.ports as u16);
+        let block = self.0.range(..=port).next_back();
+        block.is_some_and(|(_, last)| port <= *last)
+    }
+}
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
     /// Only the services, external addresses and gateways.
@@ -40,6 +56,9 @@ pub(super) struct Targets {
     idle: bool,
     /// The addresses of remote endpoints, whose NAT is done by their own hosts.
     pub(super) remote: HashSet<ZonedAddress>,
+    local_blocks: PortBlocks,
+    /// Only on a gateway node.
+    remote_blocks: PortBlocks,
     pub(super) workloads: HashMap<ZonedAddress, Workload>,
     stations: HashSet<StationKey>,
     external_backends: HashSet<Address>,
@@ -98,6 +117,25 @@ impl Targets {
         targets
     }
 
+    /// Also reads the port blocks. They change often, so they start no sweep of their own.
+    pub(super) fn with_port_blocks(edge: &LoweredEdge) -> Self {
+        let (LoweredEdge { local, tables, .. }, mut targets) = (edge, Self::of(edge));
+        for (name, member) in &local.edge.members {
+            let blocks = match local.ids.endpoints.contains_key(name) {
+                true => &mut targets.local_blocks,
+                false if tables.port_owners.is_empty() => continue,
+                false => &mut targets.remote_blocks,
+            };
+            blocks.0.extend(member.blocks.iter().map(|it| it.ports().into_inner()));
+        }
+        targets
+    }
+
+    /// Whether a forward translation has an SNAT port that now belongs to an endpoint on another host.
+    pub(super) fn has_remote_port(&self, entry: &Translation) -> bool {
+        entry.flags & (TRANSLATION_SNAT | TRANSLATION_REPLY) == TRANSLATION_SNAT && self.remote_blocks.contain(entry)
+    }
+
     /// Whether a connection's forward translation is still valid under this configuration.
     pub(super) fn support(&self, key: &ConnectionKey, entry: &Translation) -> bool {
         let (inner, outer) = match entry.flags & TRANSLATION_INBOUND {
@@ -133,6 +171,8 @@ impl Targets {
             self.masquerades && workload.is_none_or(|it| it.endpoint.is_some())
         } else if is(TRANSLATION_SNAT) {
             self.external(outer).is_some_and(|it| it.kind == EXTERNAL_SNAT)
+                // The address's former endpoint may have had other blocks, for which the gateway drops replies.
+                && (workload.is_none() || self.local_blocks.contain(entry))
                 && (key.ip_protocol() == TCP || !workload.is_some_and(|it| it.has_floating))
         } else {
             true
