@@ -161,12 +161,19 @@ fn dhclient(lab: &Lab) -> Result<()> {
     is_configured(tenant, &vm)
 }
 
+/// Runs dhcpcd, and makes it renew when the sandbox resumes. It loses a signal that arrives while a hook runs.
+fn dhcpcd_script(flags: &str) -> String {
+    format!(
+        "dhcpcd {flags} -B eth0 & read line
+        until grep -q 'received SIGUSR1' /run/log; do dhcpcd {flags} --renew eth0; sleep 1; done; wait"
+    )
+}
+
 fn dhcpcd(lab: &Lab) -> Result<()> {
     let tenant = routed(lab, "dhcpcd")?;
     let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
     let files = [("dhcpcd.conf", DHCPCD_CONF), ("dhcpcd.exit-hook", HOOK)];
-    let script = "dhcpcd -B eth0 & read line; dhcpcd --renew eth0; wait";
-    let client = Sandbox::start(&vm.netns.name, &files, script)?;
+    let client = Sandbox::start(&vm.netns.name, &files, &dhcpcd_script(""))?;
     client.logs(&[
         "done BOUND\n",
         "done BOUND6\n",
@@ -235,11 +242,10 @@ fn unserved(lab: &Lab) -> Result<()> {
 fn changed_address(lab: &Lab) -> Result<()> {
     let tenant = routed(lab, "renumber")?;
     let vm = Vm::unconfigured(tenant, CLIENT, "fab1")?;
-    let script = "dhcpcd -4 -B eth0 & read line; dhcpcd -4 --renew eth0; wait";
     let client = Sandbox::start(
         &vm.netns.name,
         &[("dhcpcd.conf", DHCPCD_CONF), ("dhcpcd.exit-hook", HOOK)],
-        script,
+        &dhcpcd_script("-4"),
     )?;
     client.logs(&["done BOUND\n", "new_dhcp_renewal_time=600\n"])?;
     let spec = "network: lan, mac: '02:00:00:00:01:0c', addresses: [10.1.0.42, 'fd01::2a']";
