@@ -213,9 +213,12 @@ class Recovery(Case):
         self.assert_changes_arrive()
         self.await_node("fab1")
         # The worker still reaches fab1, which reaches no other node.
-        rule = "add rule inet partition input ip saddr { 192.0.2.2, 192.0.2.3 } drop"
-        chain = "add table inet partition; add chain inet partition input { type filter hook input priority 0; }"
-        lab.lab_sh("exec", "fab1", "--", "nft", f"{chain}; {rule}")
+        others = "{ 192.0.2.2, 192.0.2.3 }"
+        chains = [
+            f"chain {hook} {{ type filter hook {hook} priority 0; ip {field} {others} drop; }};"
+            for hook, field in (("input", "saddr"), ("output", "daddr"))
+        ]
+        lab.lab_sh("exec", "fab1", "--", "nft", f"table inet partition {{ {' '.join(chains)} }}")
         try:
             self.tenant.update("port", self.other.port, security_groups=self.open_groups())
             self.await_node("fab2")
