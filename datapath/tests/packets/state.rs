@@ -13,6 +13,8 @@ use datapath_common::{
     LimitKey, MemberKey, NEIGHBOUR_ROUTER, Neighbour, NeighbourKey, Peer, Port, PrefixKey, ROUTE_CONNECTED, Route,
     RouteKey, Rule, Segment, Settings, Station, StationKey, mapped, remote_station, slot,
 };
+use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
 
 use crate::fixtures::{self, Workload};
 use crate::harness::{Context, Harness, PEERS_USED};
@@ -103,8 +105,12 @@ impl Harness {
         })
     }
 
-    /// Overwrites a count, after adding the CPUs' changes to all counts.
+    /// Overwrites a count, after adding the CPUs' changes to all counts. The test then stays on its CPU, because a
+    /// share of `CONNECTIONS` is exact only to the CPU that made the latest changes.
     pub(crate) fn set_established(&mut self, key: u32, count: u64) {
+        let mut current = CpuSet::new();
+        current.set(sched_getcpu().expect("a CPU")).expect("a valid CPU");
+        sched_setaffinity(Pid::from_raw(0), &current).expect("this thread may run on its CPU");
         for slot in self
             .take_cpu_slots("ESTABLISHED_DELTAS", CpuDelta::ZERO)
             .iter()
