@@ -5,10 +5,8 @@ import statistics
 import sys
 import time
 import uuid
-from contextlib import closing
 from pathlib import Path
 
-import pymysql
 from case import Case
 from cloud import admin
 from guest import open_socket
@@ -126,6 +124,5 @@ def measure_repair(database, rounds):
 
 
 if __name__ == "__main__":
-    address = str(neutron_lab.CLOUD / "mariadb/socket")
-    with closing(pymysql.connect(unix_socket=address, user="root", database="neutron", autocommit=True)) as connection:
+    with neutron_lab.connect() as connection:
         {"repair": measure_repair, "sizes": compare_sizes}[sys.argv[1]](connection, int(sys.argv[2]))

@@ -1,7 +1,10 @@
 """What `deploy/lab.sh openstack up` adds to the lab: Neutron's processes and database, and the driver's objects."""
 
 import json
+from contextlib import closing
 from functools import partial
+
+import pymysql
 
 import lab
 
@@ -15,6 +18,11 @@ eventually = partial(lab.eventually, seconds=DEADLINE, interval=0.1)
 def sql(statements):
     options = ["--no-defaults", "--socket", CLOUD / "mariadb/socket", "--batch", "--skip-column-names"]
     return lab.run(None, "mariadb", *options, "neutron", stdin=statements)
+
+
+def connect():
+    address = str(CLOUD / "mariadb/socket")
+    return closing(pymysql.connect(unix_socket=address, user="root", database="neutron", autocommit=True))
 
 
 def apply(*objects, host=lab.API_HOST, options=""):

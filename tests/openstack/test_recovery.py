@@ -180,6 +180,25 @@ class Recovery(Case):
         self.assert_changes_arrive()
         eventually(bindings, hosts)
 
+    def test_status_is_written_again_after_a_conflicting_update(self):
+        trunk = self.tenant.create("trunk", port_id=self.other.port["id"])
+        self.await_status(trunk, "ACTIVE", "trunk")
+        self.unplug_during_update("port", self.one.port, self.one, "fab2")
+        self.unplug_during_update("trunk", trunk, self.other, "fab3")
+
+    def unplug_during_update(self, kind, resource, guest, host):
+        """Commits a new revision of the resource after the driver has read the old one."""
+        waiting = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'UPDATE standardattributes%'"
+        revise = "UPDATE standardattributes SET revision_number = revision_number + 1 WHERE id = %s"
+        with neutron_lab.connect() as connection, connection.cursor() as cursor:
+            cursor.execute(f"SELECT standard_attr_id FROM {kind}s WHERE id = %s", resource["id"])
+            connection.begin()
+            cursor.execute(revise, cursor.fetchone())
+            guest.unplug(host)
+            eventually(lambda: cursor.execute(waiting), 1)
+            connection.commit()
+        self.await_status(resource, "DOWN", kind)
+
     def test_fails_over_when_its_node_dies(self):
         self.restart("--workers", 1)
         local = self.boot(self.lan, "fab1")

@@ -8,6 +8,7 @@ from neutron.objects import trunk as trunk_objects
 from neutron_lib import context as neutron_context
 from neutron_lib import exceptions
 from neutron_lib.callbacks import resources
+from neutron_lib.db import api as db_api
 from neutron_lib.plugins import directory
 
 from . import database, status, tables
@@ -32,7 +33,7 @@ class Reporter:
             case FloatingIP() | ForwardingIP() as floating:
                 _write_floating_ip(floating, update.status)
             case Trunk(id=trunk_id):
-                trunk_objects.Trunk.update_objects(context, {"status": update.status}, id=trunk_id)
+                db_api.retry_db_errors(_write_trunk)(trunk_id, update.status)
             case Port(tag=None) as port if update.status == status.ACTIVE:
                 with tables.reading() as session:
                     is_current = database.bound_host(session, port.id) == port.host
@@ -67,6 +68,11 @@ def _notify_plugged(port_id: str) -> None:
         return
     if notifier := getattr(plugin, "nova_notifier", None):
         notifier.notify_port_active_direct(models_v2.Port(**port))
+
+
+def _write_trunk(trunk_id: str, new: str) -> None:
+    """Conflicts with a concurrent update of the trunk. Unlike the plugin's methods, objects do not retry."""
+    trunk_objects.Trunk.update_objects(neutron_context.get_admin_context(), {"status": new}, id=trunk_id)
 
 
 def _write_floating_ip(floating: FloatingIP | ForwardingIP, new: str) -> None:
