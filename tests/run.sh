@@ -89,7 +89,7 @@ run_release() {
 # Removes what killed tests left: labs and namespaces whose names have the id of a process that is gone, and this run's own.
 remove_leftovers() {
     local path name
-    for path in /run/fabric-lab/t[0-9]*-* /run/netns/host[0-9]*-*; do
+    for path in /run/fabric-lab/t[0-9]*-* /run/netns/{t,host}[0-9]*-*; do
         name=${path##*/}
         [[ -e $path && $name =~ ^(t|host)([0-9]+)- && ( ${BASH_REMATCH[2]} == "$$" || ! -e /proc/${BASH_REMATCH[2]} ) ]] || continue
         say "removing $name, which a killed test left"
