@@ -21,7 +21,16 @@ from gateway import (
     dual_stack,
     links,
 )
-from traffic import PAYLOAD, PORT, TCP_REPAIR, Connection, exchange, exchange_datagrams, readable, repeating
+from traffic import (
+    PAYLOAD,
+    PORT,
+    Connection,
+    connect_without_handshake,
+    exchange,
+    exchange_datagrams,
+    readable,
+    repeating,
+)
 
 import lab
 from lab import eventually
@@ -83,13 +92,9 @@ class Gateway(Case):
         limit = "net.ipv4.tcp_invalid_ratelimit"
         self.addCleanup(lab.run, "remote", "sysctl", f"{limit}=500")
         lab.run("remote", "sysctl", f"{limit}=800")
-        for family, address in zip([socket.AF_INET, socket.AF_INET6], BALANCER, strict=True):
-            with lab.inside("remote"), socket.socket(family) as client:
-                # In repair mode a socket connects without a handshake. It sends one ACK when it leaves that mode.
-                client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-                client.connect((address, PORT))
-                client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
-                client.settimeout(lab.DEADLINE)
+        for address in BALANCER:
+            # Below the ephemeral ports, because the hosts still know the tuples of other tests' connections.
+            with connect_without_handshake("remote", address, source_port=10000) as client:
                 self.assertRaises(ConnectionResetError, client.recv, 1)
 
     def test_first_replies_reach_the_former_holder_of_a_floating_ip(self):

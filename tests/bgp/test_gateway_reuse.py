@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from itertools import count
 
 from gateway import FLOATING, REMOTE, SNAT, Case, dual_stack, links
-from traffic import PAYLOAD, PORT, TCP_REPAIR, Connection, Path, exchange, readable
+from traffic import PAYLOAD, PORT, TCP_REPAIR, Connection, Path, connect_without_handshake, exchange, readable
 
 import lab
 from lab import eventually
@@ -66,6 +66,18 @@ class Reuse(Case):
                 raw.sendto(header, (connection.path.address, 0))
             time.sleep(RESET_IDLE_SECONDS)
             exchange([connection])
+
+    def test_sender_on_the_tuple_of_a_reset_connection_is_reset(self):
+        """The first RST of the old backend is dropped, so only a segment that is retransmitted gets an answer."""
+        paths, first_port = self.site.paths("balancer"), SOURCE_PORT + 100
+        with ExitStack() as stack:
+            self.connect(stack, paths, first_port)
+        time.sleep(RESET_IDLE_SECONDS)
+        for port, path in enumerate(paths, first_port):
+            client = self.enterContext(connect_without_handshake(path.client, path.address, port))
+            with self.assertRaises(ConnectionResetError):
+                client.sendall(PAYLOAD)
+                client.recv(1)
 
     @contextmanager
     def endpoint(self, name, host, address):

@@ -42,6 +42,18 @@ class Path:
         return sock
 
 
+def connect_without_handshake(namespace, address, source_port):
+    """Returns an established TCP socket that has sent only the ACK with which it leaves repair mode."""
+    with lab.inside(namespace):
+        sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    sock.bind(("", source_port))
+    sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+    sock.connect((address, PORT))
+    sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
+    sock.settimeout(lab.DEADLINE)
+    return sock
+
+
 class Servers:
     """A TCP and a UDP socket in each of some namespaces."""
 
