@@ -12,7 +12,8 @@ source "$here/lab/toolchain.sh"
 source "$here/lab/prerequisites.sh"
 
 readonly BPF_LINKER=0.13.0
-readonly CARGO_DENY=0.20.2
+readonly CARGO_DENY=0.22.3
+readonly NODE=26.15.1
 readonly CARGO_DEB=3.8.0
 readonly ACTIONLINT=1.7.12
 readonly NETAVARK=1.17.2
@@ -25,7 +26,7 @@ readonly COREDNS=1.8.4
 usage() {
     cat <<'USAGE'
 usage: setup.sh [--for GROUP]…
-  lab      always installed: the compilers, and the tools of deploy/lab.sh
+  lab      always installed: the compilers (Rust through rustup, unless it is recent enough), and the tools of deploy/lab.sh
   vm       for deploy/lab.sh vm: QEMU, BusyBox
   bgp      for deploy/lab.sh bgp and tests/bgp: FRR and BIRD without their system services
   segment  for deploy/lab.sh segment: dnsmasq, dig, socat, Redis without its system service
@@ -39,12 +40,12 @@ usage: setup.sh [--for GROUP]…
   kubernetes for deploy/lab.sh kubernetes: containerd and etcd without their system services; in ~/.cache/fabric/kubernetes,
            Kubernetes, Helm, CoreDNS and the CNI plugins from conda-forge. Needs micromamba on the path
   package  for deploy/package.sh: cargo-deb, rpm
-  arm64    for deploy/package.sh --arch arm64: the cross compiler, QEMU; in ~/.cache/fabric/arm64, Rust's standard library
+  arm64    for deploy/package.sh --arch arm64: the cross compiler, QEMU, Rust's standard library for arm64
   image    for deploy/package.sh --image: the programs that the image contains
   ansible  for tests/ansible: ansible-core and linters from PyPI, in ~/.cache/fabric/python
   tests    for tests/run.sh: the groups ansible, bgp, image and vm, Wireshark, Open vSwitch, etcd, DHCP and DNS tools, keepalived,
-           Podman, Chromium, Node.js, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init and, if micromamba
-           is on the path, actionlint
+           Podman, Chromium, promtool, linters, cargo-deny; in ~/.cache/fabric, cloud-init, Node.js unless it is recent
+           enough and, if micromamba is on the path, actionlint
   long     for the long tests of tests/ansible: the groups package and ansible, Debian's ansible-core, lintian, QEMU, mmdebstrap
   bench    for tests/bench.sh: iperf3, sockperf, wrk, bpftool, dnsperf, dnsmasq, perf, the libraries that OVN needs
 On a system other than Debian 12, it lists the missing system packages instead of installing them; with FABRIC_BIN set,
@@ -57,7 +58,7 @@ readonly -a BUILD=(ca-certificates git gcc g++ libc6-dev make clang
     rustc-web cargo-web rust-web-src libstd-rust-web-dev zlib1g-dev libzstd-dev protobuf-compiler libprotobuf-dev
     python3-setuptools python3-wheel)
 readonly -a LAB=(iproute2 nftables iputils-ping jq procps curl openssl nginx-light tcpdump wireguard-go)
-readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils
+readonly -a TESTS=(tshark ethtool openvswitch-switch etcd-server etcd-client bpftool xz-utils libatomic1
     shellcheck python3 isc-dhcp-client dhcpcd-base bind9-dnsutils dnsmasq-base dnsperf keepalived podman runc socat
     chromium fonts-liberation libfaketime prometheus wireguard-tools iptables
     python3-{configobj,jinja2,jsonpatch,jsonschema,netifaces,oauthlib,requests,serial,yaml})
@@ -118,6 +119,37 @@ has_rustup() {
     command -v rustup >/dev/null 2>&1
 }
 
+download() {
+    quietly "$log" retry 3 curl --proto '=https' --fail --silent --show-error --location --output "$2" "$1" ||
+        die "$1 cannot be downloaded; is the network there?"
+}
+
+# Debian 12's Rust is too old. An existing default toolchain stays the default.
+install_rust() {
+    ! is_recent "$RUST_FLOOR" rustc || return 0
+    say "installing Rust $RUST_FLOOR with rustup"
+    if ! has_rustup; then
+        download "https://static.rust-lang.org/rustup/dist/$(uname -m)-unknown-linux-gnu/rustup-init" "$work/rustup-init"
+        chmod +x "$work/rustup-init"
+        quietly "$log" "$work/rustup-init" -y --no-modify-path --default-toolchain none || die "rustup cannot be installed"
+    fi
+    quietly "$log" retry 3 rustup toolchain install "$RUST_FLOOR" --profile minimal --no-self-update ||
+        die "Rust $RUST_FLOOR cannot be installed"
+    use_toolchain
+}
+
+install_node() {
+    ! is_recent "$NODE_FLOOR" node || return 0
+    local machine
+    machine=$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')
+    say "installing Node.js $NODE in $NODE_CACHE"
+    download "https://nodejs.org/dist/v$NODE/node-v$NODE-linux-$machine.tar.xz" "$work/node.tar.xz"
+    rm -rf "$NODE_CACHE"
+    mkdir -p "$NODE_CACHE"
+    tar -xf "$work/node.tar.xz" -C "$NODE_CACHE" --strip-components 1 --no-same-owner
+    use_toolchain
+}
+
 # The linker is dynamically linked with the LLVM it was built for.
 bpf_linker_fits() {
     local linker
@@ -151,8 +183,7 @@ install_lints() {
     if cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1; then
         return 0
     fi
-    is_debian_12 || die "install rustfmt and clippy: rustup component add rustfmt clippy"
-    install_packages rustfmt-web rust-web-clippy
+    quietly "$log" retry 3 rustup component add rustfmt clippy || die "install rustfmt and clippy, and run this again"
 }
 
 # Guest kernels are downloaded with apt, which needs the package lists.
@@ -176,8 +207,8 @@ install_cargo_deb() {
 }
 
 install_arm64_std() {
-    quietly "$log" unpack_arm64 rust "libstd-rust-web-dev=$(dpkg-query -W -f '${Version}' rustc-web)" ||
-        die "the arm64 library for this version of rustc-web cannot be downloaded; upgrade rustc-web, and run this again"
+    [[ -z $(check_arm64_std) ]] || quietly "$log" retry 3 rustup target add aarch64-unknown-linux-gnu ||
+        die "install Rust's standard library for aarch64-unknown-linux-gnu, and run this again"
 }
 
 # install_python NAME REQUIREMENTS WHAT: a virtual environment in the cache.
@@ -262,6 +293,7 @@ install_console_tools() {
 install_tools() {
     install_packages "${BUILD[@]}" "$@"
     use_toolchain
+    install_rust
     install_bpf_linker
     link_debian_rustc
     [[ -z ${groups[arm64]:-} ]] || install_arm64_std
@@ -299,8 +331,9 @@ main() {
         esac
     done
 
-    log=$(mktemp)
-    trap 'rm -f "$log"' EXIT
+    work=$(mktemp -d)
+    log=$work/log
+    trap 'rm -rf "$work"' EXIT
     if ((EUID == 0)); then
         exec 9>/run/lock/fabric-setup.lock
         flock 9
@@ -309,8 +342,6 @@ main() {
     mask_units nginx nginx.service
     if [[ -n ${groups[tests]:-} ]]; then
         packages+=("${TESTS[@]}")
-        # Node.js from another source includes npm, and conflicts with Debian's.
-        command -v npm >/dev/null || packages+=(nodejs npm)
         mask_units prometheus prometheus.service
         mask_units etcd-server etcd.service
         mask_units keepalived keepalived.service
@@ -362,6 +393,7 @@ main() {
         install_lints
         install_cargo_deny
         install_actionlint
+        install_node
         install_console_tools
         unpack_cloud_init
     fi

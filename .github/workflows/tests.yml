@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal --component rustfmt && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal --component rustfmt && rustup default 1.100
       - run: tests/run.sh --quick
 
   default:
@@ -33,6 +33,7 @@ jobs:
         with:
           path: |
             ~/.cargo
+            ~/.rustup
             ~/.cache/fabric
           key: default-${{ hashFiles('Cargo.lock', 'deploy/setup.sh') }}
       - run: .ci/run

@@ -9,7 +9,7 @@ declare -rA PROGRAM_OF=(
     [frr]=vtysh [frr-pythontools]=frr-reload.py [gcc-aarch64-linux-gnu]=aarch64-linux-gnu-gcc [iproute2]=ip
     [iputils-ping]=ping [isc-dhcp-client]=dhclient [libvirt-clients]=virsh [libvirt-daemon]=libvirtd
     [libxml2-utils]=xmllint [linux-perf]=perf [mariadb-client-core]=mariadb [mariadb-server-core]=mariadbd [netbase]=''
-    [nftables]=nft [nginx-light]=nginx [nodejs]=node [openssh-client]=ssh [openvswitch-common]=ovsdb-tool
+    [nftables]=nft [nginx-light]=nginx [openssh-client]=ssh [openvswitch-common]=ovsdb-tool
     [openvswitch-switch]=ovs-vswitchd [procps]=ps [prometheus]=promtool
     [qemu-system-arm]=qemu-system-aarch64 [qemu-system-x86]=qemu-system-x86_64 [qemu-user]=qemu-aarch64
     [qemu-utils]=qemu-img [rpm]=rpmbuild [uwsgi-core]=uwsgi [uwsgi-plugin-python3]='' [wireguard-tools]=wg [xz-utils]=xz
@@ -30,7 +30,7 @@ check_packages() {
 
 # check_compilers REPOSITORY
 check_compilers() {
-    recent_rustc rustc && command -v cargo >/dev/null || echo "Rust $RUST_FLOOR or later, with cargo: rustup default stable"
+    is_recent "$RUST_FLOOR" rustc && command -v cargo >/dev/null || echo "Rust $RUST_FLOOR or later, with cargo: rustup update stable && rustup default stable"
     command -v cc >/dev/null || check_packages gcc
     [[ -e $1/.cargo/etcd.binpb ]] || protoc -o /dev/null google/protobuf/descriptor.proto &>/dev/null ||
         echo "protoc with its standard imports (Debian: protobuf-compiler libprotobuf-dev)"

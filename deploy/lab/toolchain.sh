@@ -1,24 +1,25 @@
 # shellcheck shell=bash
-# Which Rust builds what. A rustup toolchain that is recent enough builds the host side; without one Debian's rustc-web
-# builds everything. The eBPF side needs Debian's compiler (its source package is there) or a nightly with rust-src.
+# Selects the compilers and Node.js. rustup's Rust builds everything except the eBPF programs. On Debian 12, rustc-web
+# builds those: bpf-linker needs the development files of the compiler's LLVM, and Debian has them only for its own compiler.
 
-readonly RUST_FLOOR=1.95
+readonly RUST_FLOOR=1.100
+readonly NODE_FLOOR=26
+readonly NODE_CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/node
 readonly ARM64_CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/arm64
 
-# Puts cargo's binaries on the path and, where rustup's compiler is missing or too old, Debian's before them.
+# Uses the default Rust and Node.js if they are recent enough, and otherwise those that deploy/setup.sh installed.
 use_toolchain() {
-    PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
-    if ! recent_rustc rustc && recent_rustc /usr/bin/rustc; then
-        PATH="/usr/bin:$PATH"
+    export PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
+    if ! is_recent "$RUST_FLOOR" rustc && is_recent "$RUST_FLOOR" rustup run "$RUST_FLOOR" rustc; then
+        export RUSTUP_TOOLCHAIN=$RUST_FLOOR
     fi
-    export PATH
+    [[ ! -d $NODE_CACHE ]] || is_recent "$NODE_FLOOR" node || PATH=$NODE_CACHE/bin:$PATH
 }
 
-# recent_rustc COMMAND
-recent_rustc() {
-    local version
-    version=$("$1" --version 2>/dev/null | cut -d ' ' -f 2) || return 1
-    [[ -n $version && $(printf '%s\n' "$RUST_FLOOR" "$version" | sort -V | head -n 1) == "$RUST_FLOOR" ]]
+# is_recent VERSION COMMAND…: whether the command reports at least that version.
+is_recent() {
+    [[ $(RUSTUP_AUTO_INSTALL=0 "${@:2}" --version 2>/dev/null) =~ [0-9]+\.[0-9.]+ ]] &&
+        printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -C -V
 }
 
 # Major version of the LLVM that Debian's rustc was built with: bpf-linker must be built with the same.
@@ -30,9 +31,6 @@ llvm_major() {
 use_arm64_toolchain() {
     use_toolchain
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    [[ -d $ARM64_CACHE/rust ]] || return 0
-    # Only Debian's compiler can read Debian's standard library.
-    export RUSTC=/usr/bin/rustc CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$ARM64_CACHE/rust/usr
 }
 
 # arm64_apt get|cache ARGUMENT…: runs apt-get or apt-cache with private state, so that this machine gains no architecture.

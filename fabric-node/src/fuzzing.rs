@@ -145,7 +145,10 @@ mod tests {
 {"domain":"red","kind":"Domain","name":"red","versions":[{"millis":5,"logical":3,"author":"a","body":{"version":900,"bytes":[1]}}]}
 {"domain":"red","kind":"Network","name":"lan","versions":[{"millis":9,"logical":3,"author":"a","spec":{"subnets":["10.0.0.0/24"],"vni":4711}},{"millis":6,"logical":3,"author":"a"}]}
 "#;
-        let file = format!("{lines}{{\"objects\":2,\"sha256\":\"{:x}\"}}\n", Sha256::digest(lines));
+        let file = format!(
+            "{lines}{{\"objects\":2,\"sha256\":\"{}\"}}\n",
+            data_encoding::HEXLOWER.encode(&Sha256::digest(lines))
+        );
         backup::read(file.as_bytes()).expect("the seed is valid");
         file.into_bytes()
     }

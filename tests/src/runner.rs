@@ -18,13 +18,11 @@ const SELECTED: &str = "FABRIC_SCENARIO";
 const LABS: usize = 4;
 
 /// Runs the `parallel` scenarios side by side, then the `exclusive` ones one at a time.
-#[must_use]
 pub fn run(parallel: &[Scenario], exclusive: &[Scenario]) -> ExitCode {
     run_and_skip(parallel, exclusive, &[])
 }
 
 /// Like [`run`], and reports the steps of the `skipped` scenarios as ignored.
-#[must_use]
 pub fn run_and_skip(parallel: &[Scenario], exclusive: &[Scenario], skipped: &[Scenario]) -> ExitCode {
     if let Ok(selected) = env::var(SELECTED) {
         let found = [parallel, exclusive, skipped]

@@ -57,13 +57,11 @@ pub fn progress(what: impl std::fmt::Display) {
 }
 
 /// Runs a scenario on a lab of `hosts` hosts.
-#[must_use]
 pub fn on_lab(name: &'static str, hosts: usize, underlay: Underlay, steps: Vec<Step<Lab>>) -> ExitCode {
     on(name, || Lab::up(name, hosts, underlay), steps)
 }
 
 /// Runs a scenario on the fixture that `make` returns, and drops the fixture after the last step.
-#[must_use]
 pub fn on<S: Send + Sync + 'static>(
     name: &'static str,
     make: impl FnOnce() -> Result<S>,

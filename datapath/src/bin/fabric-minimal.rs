@@ -122,8 +122,10 @@ fn tunnel(ours: (Ipv4Addr, [u8; 6]), theirs: (Ipv4Addr, [u8; 6]), workloads: [[u
     header[50..62].copy_from_slice(&workloads.concat());
     header[62..64].copy_from_slice(&[0x08, 0]);
     let sum = header[14..34]
-        .chunks_exact(2)
-        .map(|pair| u32::from(u16::from_ne_bytes([pair[0], pair[1]])))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|pair| u32::from(u16::from_ne_bytes(*pair)))
         .sum();
     Tunnel { header, sum, ifindex }
 }

@@ -40,7 +40,7 @@ impl WireGuard<'_> {
             None => self.create(&name, key.port, mtu).await?,
         };
         if link.mtu != mtu || !link.up {
-            let message = LinkUnspec::new_with_index(link.ifindex).mtu(mtu).up().build();
+            let message = LinkUnspec::new_with_ifindex(link.ifindex).mtu(mtu).up().build();
             inside.change(message, format!("set {name} up")).await?;
         }
         let userspace = link.kind == Kind::Tun;
@@ -112,7 +112,7 @@ impl WireGuard<'_> {
                 // The program hides a failure to bind, and would be started again in every pass.
                 check_port(port)?;
                 let link = userspace::start(program, name, mtu, self.host).await?;
-                let moved = LinkUnspec::new_with_index(link.ifindex).setns_by_fd(self.network.namespace.fd());
+                let moved = LinkUnspec::new_with_ifindex(link.ifindex).setns_by_fd(self.network.namespace.fd());
                 self.host.change(moved.build(), format!("move {name}")).await?;
             }
             (created, _) => created?,

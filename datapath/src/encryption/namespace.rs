@@ -122,9 +122,9 @@ impl PrivateNetwork {
     pub(super) async fn set_addresses(&self, own: &Vtep) -> Result<(), Error> {
         let addresses = self.netlink.handle.address();
         let failed = || Error::netlink("set the addresses of the encrypted tunnels");
-        let listed = addresses.get().set_link_index_filter(LOOPBACK).execute();
+        let listed: Vec<_> = self.netlink.dump_addresses().try_collect().await.map_err(failed())?;
         let mut missing = Vec::from_iter(own.addresses());
-        for message in listed.try_collect::<Vec<_>>().await.map_err(failed())? {
+        for message in listed.into_iter().filter(|it| it.header.index == LOOPBACK) {
             let ip = message.attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(ip) if !ip.is_loopback() => Some(*ip),
                 _ => None,
@@ -139,8 +139,8 @@ impl PrivateNetwork {
             self.netlink.up(&loopback).await?;
         }
         for ip in missing {
-            let mut request = addresses.add(LOOPBACK, ip, IpNet::from(ip).prefix_len());
-            request.message_mut().header.flags = AddressHeaderFlags::Nodad;
+            let mut request = addresses.add_ip(LOOPBACK, ip, IpNet::from(ip).prefix_len());
+            request.message_mut().header.flags = AddressHeaderFlags::NoDad;
             request.execute().await.map_err(failed())?;
         }
         Ok(())
@@ -152,9 +152,7 @@ impl PrivateNetwork {
         let failed = || Error::netlink("set the routes of the encrypted tunnels");
         let mut installed = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut query = RouteMessage::default();
-            query.header.address_family = family;
-            let listed: Vec<_> = routes.get(query).execute().try_collect().await.map_err(failed())?;
+            let listed: Vec<_> = self.netlink.dump_routes(family).try_collect().await.map_err(failed())?;
             let ours = listed
                 .into_iter()
                 .filter(|it| it.header.protocol == RouteProtocol::Static);
@@ -165,7 +163,7 @@ impl PrivateNetwork {
                 it.attributes.contains(&RouteAttribute::Oif(route.ifindex)) && route_mtu(&it) == Some(route.mtu)
             });
             if !is_installed {
-                routes.add(message(route)).replace().execute().await.map_err(failed())?;
+                routes.replace(message(route)).execute().await.map_err(failed())?;
             }
         }
         for stale in installed.into_values() {
@@ -185,10 +183,10 @@ fn destination(route: &RouteMessage) -> Option<IpAddr> {
 
 fn message(route: &Route) -> RouteMessage {
     let mut message = match route.remote {
-        IpAddr::V4(v4) => RouteMessageBuilder::<std::net::Ipv4Addr>::new()
+        IpAddr::V4(v4) => RouteMessageBuilder::<std::net::Ipv4Addr>::new_static()
             .destination_prefix(v4, 32)
             .build(),
-        IpAddr::V6(v6) => RouteMessageBuilder::<std::net::Ipv6Addr>::new()
+        IpAddr::V6(v6) => RouteMessageBuilder::<std::net::Ipv6Addr>::new_static()
             .destination_prefix(v6, 128)
             .build(),
     };

@@ -72,9 +72,9 @@ pub(super) async fn start(program: &Path, name: &str, mtu: u32, host: &Netlink) 
     let link = host.link_named(name).await?;
     let link = link.ok_or_else(|| Error::encryption(format!("{} has not created {name}", program.display())))?;
     // The program pads packets up to this MTU, and learns of it only while the device is in its own namespace.
-    let message = LinkUnspec::new_with_index(link.ifindex)
+    let message = LinkUnspec::new_with_ifindex(link.ifindex)
         .mtu(mtu)
-        .append_extra_attribute(LinkAttribute::TxQueueLen(TUN_QUEUE_PACKETS))
+        .append_attribute(LinkAttribute::TxQueueLen(TUN_QUEUE_PACKETS))
         .build();
     host.change(message, format!("set the MTU of {name}")).await?;
     read(name).await.map(|_| link)

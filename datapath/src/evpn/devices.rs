@@ -69,7 +69,7 @@ pub(crate) async fn ensure(
             netlink.disable_link_local(&link).await?;
             // The bridge holds the IPv6 neighbours, also on a host that disables IPv6 by default.
             set_ipv6(&name, "disable_ipv6", if position == 0 { "0" } else { "1" })?;
-            let message = LinkUnspec::new_with_index(link.ifindex)
+            let message = LinkUnspec::new_with_ifindex(link.ifindex)
                 .alias(&alias)
                 .controller(master.unwrap_or(0));
             netlink.change(message.build(), format!("configure {name}")).await?;

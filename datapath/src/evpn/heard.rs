@@ -62,7 +62,7 @@ pub(super) fn routes(entries: &[KernelEntry], devices: ShadowDevices) -> Result<
 /// The entries that Fabric has written and the routing daemon has not replaced.
 pub(super) fn own(entries: &[KernelEntry], devices: ShadowDevices) -> BTreeSet<StaticEntry> {
     let own = entries.iter().filter(|it| match it.address {
-        None => (it.ifindex, it.state) == (devices.port, NeighbourState::Noarp),
+        None => (it.ifindex, it.state) == (devices.port, NeighbourState::NoArp),
         Some(_) => (it.ifindex, it.state) == (devices.bridge, NeighbourState::Permanent),
     });
     let entry = |it: &KernelEntry| {

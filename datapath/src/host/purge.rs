@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aya::programs::TcAttachType;
 use membership::id::NodeId;
-use rtnetlink::packet_route::tc::TcHandle;
+use rtnetlink::packet_route::tc::{TcHandle, TcMessage};
 
 use super::vlans::promiscuous;
 use crate::bpf::attach::{self, Hook};
@@ -131,14 +131,9 @@ async fn purge_qdiscs(
         let ingress = netlink.filters(link, TcAttachType::Ingress).await?;
         let egress = netlink.filters(link, TcAttachType::Egress).await?;
         if ingress.is_empty() && egress.is_empty() {
-            let mut qdisc = netlink
-                .handle
-                .qdisc()
-                .del(i32::try_from(link.ifindex).unwrap_or_default());
-            let header = &mut qdisc.message_mut().header;
-            header.parent = TcHandle::CLSACT;
-            header.handle = TcHandle::from(0xffff_0000);
-            let removed = qdisc.execute().await;
+            let mut qdisc = TcMessage::with_index(link.ifindex.cast_signed());
+            (qdisc.header.parent, qdisc.header.handle) = (TcHandle::CLSACT, TcHandle::from(0xffff_0000));
+            let removed = netlink.handle.qdisc().del(qdisc).execute().await;
             match removed.map_err(Error::netlink(format!("remove clsact from {}", link.name))) {
                 // The qdisc was already removed, or the interface was deleted and its index possibly reused.
                 Err(e) if e.is_gone() || matches!(e.errno(), Some(nix::libc::ENOENT | nix::libc::EINVAL)) => {}

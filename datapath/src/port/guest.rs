@@ -97,13 +97,13 @@ pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfi
     };
     let brings_up = sets_addresses && !link.up;
     if sets_mac && link.mac != wanted.mac {
-        let message = LinkUnspec::new_with_index(inner).address(wanted.mac.to_vec()).build();
+        let message = LinkUnspec::new_with_ifindex(inner).address(wanted.mac.to_vec()).build();
         netlink.change(message, change("set the MAC address")).await?;
     }
     if sets_mtu && link.mtu != wanted.mtu {
         netlink
             .change(
-                LinkUnspec::new_with_index(inner).mtu(wanted.mtu).build(),
+                LinkUnspec::new_with_ifindex(inner).mtu(wanted.mtu).build(),
                 change("set the MTU"),
             )
             .await?;
@@ -118,7 +118,7 @@ pub(super) async fn configure(netlink: &Netlink, inner: u32, wanted: &GuestConfi
     if brings_up {
         netlink
             .change(
-                LinkUnspec::new_with_index(inner).up().build(),
+                LinkUnspec::new_with_ifindex(inner).up().build(),
                 change("set up the link"),
             )
             .await?;
@@ -151,11 +151,11 @@ async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> R
         let message = match stale.ip {
             IpAddr::V4(v4) => AddressMessageBuilder::<Ipv4Addr>::new()
                 .address(v4, stale.prefix)
-                .index(inner)
+                .ifindex(inner)
                 .build(),
             IpAddr::V6(v6) => AddressMessageBuilder::<Ipv6Addr>::new()
                 .address(v6, stale.prefix)
-                .index(inner)
+                .ifindex(inner)
                 .build(),
         };
         let removed = netlink.handle.address().del(message).execute().await;
@@ -179,14 +179,14 @@ async fn set_addresses(netlink: &Netlink, inner: u32, wanted: &GuestConfig) -> R
 
 /// Adds an address without duplicate address detection, because Fabric already knows each address's owner.
 async fn add_address(netlink: &Netlink, inner: u32, ip: IpAddr, prefix: u8) -> Result<(), Error> {
-    let mut request = netlink.handle.address().add(inner, ip, prefix).replace();
+    let mut request = netlink.handle.address().replace_ip(inner, ip, prefix);
     let message = request.message_mut();
     message
         .attributes
         .push(AddressAttribute::Protocol(AddressProtocol::Other(OUR_PROTOCOL)));
     if ip.is_ipv6() {
-        message.header.flags = AddressHeaderFlags::Nodad;
-        message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+        message.header.flags = AddressHeaderFlags::NoDad;
+        message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad));
     }
     request.execute().await.map_err(Error::netlink(format!(
         "add the address {ip}/{prefix} in the namespace"

@@ -152,22 +152,21 @@ pub(super) async fn remove(netlink: &Netlink) {
 async fn route_replies(netlink: &Netlink, ifindex: u32, gateway: IpAddr) -> Result<(), Error> {
     let (family, mut route) = match gateway {
         IpAddr::V4(it) => {
-            let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(it);
+            let route = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(it);
             (AddressFamily::Inet, route.output_interface(ifindex).build())
         }
         IpAddr::V6(it) => {
-            let route = RouteMessageBuilder::<Ipv6Addr>::new().gateway(it);
+            let route = RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(it);
             (AddressFamily::Inet6, route.output_interface(ifindex).build())
         }
     };
     route.header.table = REPLY_TABLE;
-    let mut rule = netlink.handle.rule().add();
-    *rule.message_mut() = reply_rule(family);
+    let mut rule = netlink.handle.rule().add(reply_rule(family));
     // systemd-networkd removes all other foreign rules.
     rule.message_mut()
         .attributes
         .push(RuleAttribute::Protocol(RouteProtocol::Kernel));
-    let routed = netlink.handle.route().add(route).replace().execute().await;
+    let routed = netlink.handle.route().replace(route).execute().await;
     match routed
         .and(rule.execute().await)
         .map_err(Error::netlink("route the host port's replies"))

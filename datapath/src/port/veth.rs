@@ -26,8 +26,8 @@ pub(crate) async fn create(
         .build();
     let pair = LinkVeth::new(&name, &inside.interface)
         .mtu(inside.mtu)
-        .append_extra_attribute(LinkAttribute::Group(group(owner.node)))
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(inner)))
+        .append_attribute(LinkAttribute::Group(group(owner.node)))
+        .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(inner)]))
         .build();
     let made = netlink.handle.link().add(pair).execute().await;
     made.map_err(Error::netlink(format!(

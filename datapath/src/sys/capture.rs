@@ -16,7 +16,9 @@ const BUFFER: usize = 8 << 20;
 
 nix::ioctl_read_bad!(
     /// `SIOCGSTAMPNS`: the time of the frame that was read last. The first call turns timestamps on.
-    timestamp, 0x8907, libc::timespec
+    timestamp,
+    0x8907,
+    libc::timespec
 );
 
 /// A capture in both directions. For a veth it needs [`crate::Datapath::set_observing`].

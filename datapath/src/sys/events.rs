@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt as _;
-use futures::channel::mpsc::UnboundedReceiver;
+use nix::libc::{NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_XFRM};
 use rtnetlink::MulticastGroup;
-use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::TcHandle;
-use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket, protocols};
+use rtnetlink::proto::NetlinkUnsolicitedStream;
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -88,9 +89,7 @@ impl DirtyFlags {
         };
         self.raise(match message {
             Message::NewLink(link) | Message::DelLink(link) => link_changed(link.header.index),
-            Message::NewQueueDiscipline(qdisc) | Message::DelQueueDiscipline(qdisc)
-                if qdisc.header.parent == TcHandle::ROOT =>
-            {
+            Message::NewQdisc(qdisc) | Message::DelQdisc(qdisc) if qdisc.header.parent == TcHandle::ROOT => {
                 link_changed(qdisc.header.index.cast_unsigned())
             }
             Message::NewAddress(_) => LINKS,
@@ -114,15 +113,15 @@ impl Events {
     /// an overflow cannot lose replies to requests.
     pub(crate) fn subscribe() -> Result<Self, Error> {
         let (connection, _, messages) = rtnetlink::new_multicast_connection(&GROUPS).map_err(connect_failed)?;
-        let nexthops = subscribe_raw(protocols::NETLINK_ROUTE, RTNLGRP_NEXTHOP).map_err(connect_failed)?;
+        let nexthops = subscribe_raw(NETLINK_ROUTE, RTNLGRP_NEXTHOP).map_err(connect_failed)?;
         // The kernel may lack IPsec.
-        let ipsec = subscribe_raw(protocols::NETLINK_XFRM, XFRMNLGRP_POLICY).ok();
+        let ipsec = subscribe_raw(NETLINK_XFRM, XFRMNLGRP_POLICY).ok();
         let others = [nexthops].into_iter().chain(ipsec).collect();
         let dirty = Arc::new(DirtyFlags {
             bits: AtomicU8::new(ALL),
             ..DirtyFlags::default()
         });
-        let firewall = subscribe_raw(protocols::NETLINK_NETFILTER, NFNLGRP_NFTABLES).ok();
+        let firewall = subscribe_raw(NETLINK_NETFILTER, NFNLGRP_NFTABLES).ok();
         let listener = tokio::spawn(listen(connection, messages, others, firewall, Arc::clone(&dirty)));
         Ok(Self { dirty, listener })
     }
@@ -159,22 +158,22 @@ impl Events {
 }
 
 /// Subscribes to messages that `rtnetlink` cannot decode.
-fn subscribe_raw(protocol: isize, group: u32) -> std::io::Result<TokioSocket> {
-    let mut socket = TokioSocket::new(protocol)?;
-    socket.socket_mut().bind_auto()?;
-    socket.socket_mut().add_membership(group)?;
+fn subscribe_raw(protocol: i32, group: u32) -> std::io::Result<TokioSocket> {
+    let socket = TokioSocket::new(protocol)?;
+    socket.socket_ref().bind_auto()?;
+    socket.socket_ref().add_membership(group)?;
     Ok(socket)
 }
 
 async fn listen(
-    connection: impl Future<Output = ()>,
-    mut messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
+    connection: impl Future,
+    mut messages: NetlinkUnsolicitedStream<RouteNetlinkMessage>,
     others: Vec<TokioSocket>,
     firewall: Option<TokioSocket>,
     dirty: Arc<DirtyFlags>,
 ) {
     let follow = async {
-        while let Some((message, _)) = messages.next().await {
+        while let Some(Ok((message, _))) = messages.next().await {
             dirty.record(&message.payload);
         }
     };
@@ -187,7 +186,7 @@ async fn listen(
     }));
     // The subscription ends as soon as any future does.
     tokio::select! {
-        () = connection => {}
+        _ = connection => {}
         () = follow => {}
         () = follow_firewall(firewall, &dirty) => {}
         _ = follow_others => {}

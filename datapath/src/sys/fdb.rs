@@ -3,18 +3,14 @@
 use std::net::IpAddr;
 
 use overlay::name::Mac;
-use rtnetlink::packet_core::Nla as _;
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::dump::dump;
 use super::netlink::Netlink;
 use super::nexthops;
 use crate::error::Error;
-
-const NDA_NH_ID: u16 = 13;
 
 /// An FDB or neighbour entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +42,7 @@ impl Netlink {
         for family in [AddressFamily::Bridge, AddressFamily::Unspec] {
             let mut query = NeighbourMessage::default();
             query.header.family = family;
-            let messages = dump(&self.handle, RouteNetlinkMessage::GetNeighbour(query)).await;
+            let messages = self.dump(RouteNetlinkMessage::GetNeighbour(query)).await;
             let messages = messages.map_err(Error::netlink("list FDB entries and neighbours"))?;
             entries.extend(messages.iter().filter_map(parse));
         }
@@ -55,15 +51,13 @@ impl Netlink {
 
     /// Adds or replaces an entry.
     pub(crate) async fn put_static(&self, entry: StaticEntry) -> Result<(), Error> {
-        let mut request = self.handle.neighbours().add_bridge(0, &[]).replace();
-        *request.message_mut() = message(entry);
-        let added = request.execute().await;
+        let added = self.handle.neighbour().replace(message(entry)).execute().await;
         added.map_err(Error::netlink(format!("add an entry for {}", entry.mac)))
     }
 
     /// Succeeds if the entry does not exist.
     pub(crate) async fn remove_static(&self, entry: StaticEntry) -> Result<(), Error> {
-        let removed = self.handle.neighbours().del(message(entry)).execute().await;
+        let removed = self.handle.neighbour().del(message(entry)).execute().await;
         match removed.map_err(Error::netlink(format!("remove an entry of {}", entry.mac))) {
             Err(e) if e.errno() == Some(nix::libc::ENOENT) => Ok(()),
             other => other,
@@ -78,7 +72,7 @@ fn message(entry: StaticEntry) -> NeighbourMessage {
     let header = &mut message.header;
     header.ifindex = entry.ifindex;
     (header.family, header.state, header.flags) = match entry.address {
-        None => (AddressFamily::Bridge, NeighbourState::Noarp, NeighbourFlags::Controller),
+        None => (AddressFamily::Bridge, NeighbourState::NoArp, NeighbourFlags::Controller),
         Some(IpAddr::V4(_)) => (AddressFamily::Inet, NeighbourState::Permanent, NeighbourFlags::empty()),
         Some(IpAddr::V6(_)) => (AddressFamily::Inet6, NeighbourState::Permanent, NeighbourFlags::empty()),
     };
@@ -99,11 +93,7 @@ fn parse(message: &RouteNetlinkMessage) -> Option<KernelEntry> {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => address = Some((*v4).into()),
             NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) => address = Some((*v6).into()),
             NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => address = nexthops::address(bytes),
-            NeighbourAttribute::Other(other) if other.kind() == NDA_NH_ID && other.value_len() == size_of::<u32>() => {
-                let mut id = [0; 4];
-                other.emit_value(&mut id);
-                nexthop_id = Some(u32::from_ne_bytes(id));
-            }
+            NeighbourAttribute::NhId(id) => nexthop_id = Some(*id),
             _ => {}
         }
     }

@@ -5,12 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use ipnet::IpNet;
-use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteType,
 };
 
-use super::netlink::{Netlink, gateway, route_mtu};
+use super::netlink::{Netlink, gateway, hop_gateway, route_mtu};
 use super::nexthops::{self, NextHop};
 use crate::error::Error;
 
@@ -61,21 +60,11 @@ impl Netlink {
     /// The local routes, and those of the main table and of the other wanted ones.
     pub(crate) async fn host_routes(&self, is_wanted: impl Fn(u32) -> bool) -> Result<Vec<HostRoute>, Error> {
         let mut routes = Vec::new();
-        for (request, any) in [
-            (
-                RouteMessageBuilder::<Ipv4Addr>::new().build(),
-                IpAddr::from(Ipv4Addr::UNSPECIFIED),
-            ),
-            (
-                RouteMessageBuilder::<Ipv6Addr>::new().build(),
-                Ipv6Addr::UNSPECIFIED.into(),
-            ),
-        ] {
-            let (family, mut counts) = (request.header.address_family, BTreeMap::<_, usize>::new());
-            let mut messages = std::pin::pin!(self.handle.route().get(request).execute());
+        for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
+            let mut counts = BTreeMap::<_, usize>::new();
+            let mut messages = std::pin::pin!(self.dump_routes(any.into()));
             while let Some(message) = messages.try_next().await.map_err(Error::netlink("list routes"))? {
-                let route = parse(&message, any).filter(|_| message.header.address_family == family);
-                let Some(route) = route.filter(|it| it.is_main() || is_wanted(it.table)) else {
+                let Some(route) = parse(&message, any).filter(|it| it.is_main() || is_wanted(it.table)) else {
                     continue;
                 };
                 let count = counts
@@ -124,13 +113,13 @@ fn parse(message: &RouteMessage, mut destination: IpAddr) -> Option<HostRoute> {
             RouteAttribute::Table(table) => route.table = *table,
             RouteAttribute::NhId(id) => route.nexthop_id = Some(*id),
             RouteAttribute::MultiPath(hops) => {
-                let unusable = RouteNextHopFlags::Dead | RouteNextHopFlags::Linkdown;
+                let unusable = RouteNextHopFlags::Dead | RouteNextHopFlags::LinkDown;
                 let usable = hops
                     .iter()
                     .filter(|it| !it.flags.intersects(unusable))
                     .map(|it| NextHop {
                         ifindex: it.interface_index,
-                        gateway: it.attributes.iter().find_map(gateway),
+                        gateway: hop_gateway(it),
                     });
                 route.set_hops(Some(Vec::from_iter(usable)).filter(|it| !it.is_empty())?);
                 route.other_interfaces = hops

@@ -84,11 +84,11 @@ impl Netlink {
         let name = &link.name;
         self.disable_link_local(link).await?;
         if !link.no_arp {
-            let message = LinkUnspec::new_with_index(link.ifindex).arp(false).build();
+            let message = LinkUnspec::new_with_ifindex(link.ifindex).arp(false).build();
             self.change(message, format!("switch ARP off on {name}")).await?;
         }
         if link.mtu != mtu {
-            let message = LinkUnspec::new_with_index(link.ifindex).mtu(mtu).build();
+            let message = LinkUnspec::new_with_ifindex(link.ifindex).mtu(mtu).build();
             self.change(message, format!("set the MTU of {name} to {mtu}")).await?;
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Netlink {
             set_ipv6(&link.name, "addr_gen_mode", "0")?;
             set_ipv6(&link.name, "disable_ipv6", "0")?;
         }
-        let message = LinkUnspec::new_with_index(link.ifindex)
+        let message = LinkUnspec::new_with_ifindex(link.ifindex)
             .arp(true)
             .promiscuous(false)
             .build();
@@ -109,18 +109,18 @@ impl Netlink {
     }
 
     pub(crate) async fn set_alias(&self, link: &Link, alias: &str) -> Result<(), Error> {
-        let message = LinkUnspec::new_with_index(link.ifindex).alias(alias).build();
+        let message = LinkUnspec::new_with_ifindex(link.ifindex).alias(alias).build();
         self.change(message, format!("name the owner of {}", link.name)).await
     }
 
     pub(crate) async fn set_promiscuous(&self, link: &Link) -> Result<(), Error> {
-        let message = LinkUnspec::new_with_index(link.ifindex).promiscuous(true).build();
+        let message = LinkUnspec::new_with_ifindex(link.ifindex).promiscuous(true).build();
         self.change(message, format!("make {} promiscuous", link.name)).await
     }
 
     pub(crate) async fn up(&self, link: &Link) -> Result<(), Error> {
         self.change(
-            LinkUnspec::new_with_index(link.ifindex).up().build(),
+            LinkUnspec::new_with_ifindex(link.ifindex).up().build(),
             format!("set {} up", link.name),
         )
         .await
@@ -128,7 +128,7 @@ impl Netlink {
 
     pub(crate) async fn down(&self, link: &Link) -> Result<(), Error> {
         self.change(
-            LinkUnspec::new_with_index(link.ifindex).down().build(),
+            LinkUnspec::new_with_ifindex(link.ifindex).down().build(),
             format!("set {} down", link.name),
         )
         .await
@@ -136,7 +136,7 @@ impl Netlink {
 
     /// Deletes an interface, including a veth's peer. Succeeds if it does not exist.
     pub(crate) async fn delete(&self, link: &Link) -> Result<(), Error> {
-        let deleted = self.handle.link().del(link.ifindex).execute().await;
+        let deleted = self.handle.link().del_ifindex(link.ifindex).execute().await;
         match deleted.map_err(Error::netlink(format!("remove {}", link.name))) {
             Err(e) if e.is_gone() => Ok(()),
             other => other,
@@ -156,8 +156,8 @@ impl Netlink {
 pub(crate) fn addr_gen_mode(ifindex: u32, mode: In6AddrGenMode) -> LinkMessage {
     let inet6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(mode)]);
     LinkMessageBuilder::<LinkUnspec>::new()
-        .index(ifindex)
-        .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![inet6]))
+        .ifindex(ifindex)
+        .append_attribute(LinkAttribute::AfSpecUnspec(vec![inet6]))
         .build()
 }
 

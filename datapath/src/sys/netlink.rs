@@ -5,21 +5,25 @@ use std::future::poll_fn;
 use std::net::IpAddr;
 
 use aya::programs::TcAttachType;
-use futures::{StreamExt as _, TryStream, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStream, TryStreamExt as _};
+use ipnet::IpNet;
+use rtnetlink::Handle;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressProtocol};
 use rtnetlink::packet_route::link::{
-    InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, State,
+    InfoKind, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, State,
 };
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
-use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteVia};
+use rtnetlink::packet_route::nsid::{NsIdAttribute, NsIdMessage};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteNextHop, RouteNextHopAttribute, RouteVia,
+};
+use rtnetlink::packet_route::tc::{TcHandle, TcMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::{Handle, RouteMessageBuilder};
+use rtnetlink::proto::ConnectionHandle;
 use tokio::runtime::RuntimeFlavor;
 use tokio::task::{JoinHandle, block_in_place};
 
-use super::dump::dump;
 use super::tunnel::{self, Tunnel};
 use crate::error::Error;
 
@@ -31,6 +35,8 @@ pub(crate) const OUR_PROTOCOL: u8 = 0xfa;
 #[derive(Debug)]
 pub(crate) struct Netlink {
     pub(crate) handle: Handle,
+    /// A second socket, because `handle` abandons a dump when the table changes, which on a busy host may be every time.
+    pub(super) dumps: ConnectionHandle<RouteNetlinkMessage>,
     connection: JoinHandle<()>,
 }
 
@@ -42,7 +48,8 @@ impl Drop for Netlink {
 
 /// The kernel handles a request in the sender's thread, which may wait seconds for the RTNL lock. The runtime's other tasks,
 /// such as DNS and health checks, must continue meanwhile.
-pub(crate) fn spawn_connection(connection: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+pub(crate) fn spawn_connection(connection: impl Future + Send + 'static) -> JoinHandle<()> {
+    let connection = connection.map(drop);
     if tokio::runtime::Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
         return tokio::spawn(connection);
     }
@@ -147,9 +154,12 @@ impl Netlink {
     /// Connects in the network namespace of this thread. Needs a tokio runtime.
     pub(crate) fn connect() -> Result<Self, Error> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(connect_failed)?;
+        let (dump_connection, dumps, _) = rtnetlink::proto::new_connection(nix::libc::NETLINK_ROUTE)
+            .map_err(|error| connect_failed(std::io::Error::other(error)))?;
         Ok(Self {
             handle,
-            connection: spawn_connection(connection),
+            dumps,
+            connection: spawn_connection(futures::future::select(connection, dump_connection)),
         })
     }
 
@@ -161,10 +171,8 @@ impl Netlink {
     /// Every interface, by index.
     pub(crate) async fn links(&self) -> Result<BTreeMap<u32, Link>, Error> {
         let mut query = LinkMessage::default();
-        query
-            .attributes
-            .push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
-        let messages = dump(&self.handle, RouteNetlinkMessage::GetLink(query)).await;
+        query.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
+        let messages = self.dump(RouteNetlinkMessage::GetLink(query)).await;
         Ok(messages
             .map_err(Error::netlink("list links"))?
             .iter()
@@ -177,30 +185,32 @@ impl Netlink {
 
     /// One interface; `None` if it is gone.
     pub(crate) async fn link(&self, ifindex: u32) -> Result<Option<Link>, Error> {
-        let get = self.handle.link().get().match_index(ifindex);
+        let get = self.handle.link().dump().match_ifindex(ifindex);
         one(get.execute().try_next().await).map_err(Error::netlink("look at a link"))
     }
 
     /// The interface with a name; `None` if there is none.
     pub(crate) async fn link_named(&self, name: &str) -> Result<Option<Link>, Error> {
-        let get = self.handle.link().get().match_name(name.to_owned());
+        let get = self.handle.link().dump().match_name(name);
         one(get.execute().try_next().await).map_err(Error::netlink(format!("look at {name}")))
     }
 
     /// One interface in the namespace with the given nsid; `None` if either is gone.
     pub(crate) async fn link_in_namespace(&self, namespace: i32, ifindex: u32) -> Result<Option<Link>, Error> {
-        let mut get = self.handle.link().get().match_index(ifindex);
-        get.message_mut().attributes.push(LinkAttribute::IfNetnsId(namespace));
+        let mut get = self.handle.link().dump().match_ifindex(ifindex);
+        get.message_mut().attributes.push(LinkAttribute::IfNetNsId(namespace));
         match get.execute().try_next().await {
             // The namespace is gone.
-            Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -nix::libc::EINVAL => Ok(None),
+            Err(rtnetlink::Error::NetlinkError(e)) if e.code == -nix::libc::EINVAL => Ok(None),
             answer => one(answer).map_err(Error::netlink("look at a link of a namespace")),
         }
     }
 
     /// Every address of every interface.
     pub(crate) async fn addresses(&self) -> Result<Vec<InterfaceAddress>, Error> {
-        let messages = dump(&self.handle, RouteNetlinkMessage::GetAddress(AddressMessage::default())).await;
+        let messages = self
+            .dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))
+            .await;
         Ok(messages
             .map_err(Error::netlink("list addresses"))?
             .iter()
@@ -214,7 +224,7 @@ impl Netlink {
     /// The addresses of an interface in a workload's namespace. The workload controls their number, so at most
     /// `READ_MAX` are read.
     pub(crate) async fn addresses_of(&self, ifindex: u32) -> Result<Vec<InterfaceAddress>, Error> {
-        let all = at_most(READ_MAX, self.handle.address().get().execute()).await;
+        let all = at_most(READ_MAX, self.dump_addresses()).await;
         let all = all.map_err(Error::netlink("list the addresses in the namespace"))?;
         let all = all.iter().filter_map(parse_address);
         Ok(all.filter(|owned| owned.ifindex == ifindex).collect())
@@ -237,20 +247,24 @@ impl Netlink {
         Ok(Some(route))
     }
 
-    async fn lookup(&self, local: IpAddr, remote: IpAddr, flags: RouteFlags) -> Result<Option<RouteMessage>, Error> {
-        let mut message = match (local, remote) {
-            (IpAddr::V4(local), IpAddr::V4(remote)) => RouteMessageBuilder::<std::net::Ipv4Addr>::new()
-                .destination_prefix(remote, 32)
-                .source_prefix(local, 32)
-                .build(),
-            (IpAddr::V6(local), IpAddr::V6(remote)) => RouteMessageBuilder::<std::net::Ipv6Addr>::new()
-                .destination_prefix(remote, 128)
-                .source_prefix(local, 128)
-                .build(),
-            _ => return Ok(None),
-        };
-        message.header.flags |= flags;
-        match self.handle.route().get(message).execute().try_next().await {
+    pub(crate) async fn lookup(
+        &self,
+        local: IpAddr,
+        remote: IpAddr,
+        flags: RouteFlags,
+    ) -> Result<Option<RouteMessage>, Error> {
+        if local.is_ipv4() != remote.is_ipv4() {
+            return Ok(None);
+        }
+        let mut message = RouteMessage::default();
+        let (header, length) = (&mut message.header, IpNet::from(remote).prefix_len());
+        (header.address_family, header.flags) = (remote.into(), flags);
+        (header.source_prefix_length, header.destination_prefix_length) = (length, length);
+        message.attributes = vec![
+            RouteAttribute::Destination(remote.into()),
+            RouteAttribute::Source(local.into()),
+        ];
+        match async { self.handle.route().lookup(message)?.execute().try_next().await }.await {
             Ok(message) => Ok(message),
             // A missing route or local address is a state of the host, not a failed request.
             Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
@@ -260,53 +274,52 @@ impl Netlink {
 
     /// Handles of the filters of an interface's clsact qdisc; none if it has no such qdisc.
     pub(crate) async fn filters(&self, link: &Link, direction: TcAttachType) -> Result<Vec<u32>, Error> {
-        let get = self
-            .handle
-            .traffic_filter(i32::try_from(link.ifindex).unwrap_or_default())
-            .get();
-        let get = match direction {
-            TcAttachType::Ingress => get.ingress(),
-            _ => get.egress(),
+        let mut query = TcMessage::with_index(link.ifindex.cast_signed());
+        query.header.parent = match direction {
+            TcAttachType::Ingress => TcHandle::new(TcHandle::CLSACT.major, TcHandle::MIN_INGRESS),
+            _ => TcHandle::new(TcHandle::CLSACT.major, TcHandle::MIN_EGRESS),
         };
-        let filters: Vec<_> = get
-            .execute()
-            .try_collect()
-            .await
-            .map_err(Error::netlink(format!("look at the filters of {}", link.name)))?;
-        Ok(filters.into_iter().map(|filter| filter.header.handle.into()).collect())
+        let messages = self.dump(RouteNetlinkMessage::GetFilter(query)).await;
+        Ok(messages
+            .map_err(Error::netlink(format!("look at the filters of {}", link.name)))?
+            .iter()
+            .filter_map(|message| match message {
+                RouteNetlinkMessage::NewFilter(filter) => Some(filter.header.handle.into()),
+                _ => None,
+            })
+            .collect())
     }
 
     /// The neighbour tables of IPv4 and IPv6.
     pub(crate) async fn neighbours(&self) -> Result<Neighbours, Error> {
-        let listed: Vec<_> = self
-            .handle
-            .neighbours()
-            .get()
-            .execute()
-            .try_collect()
-            .await
-            .map_err(Error::netlink("list neighbours"))?;
-        Ok(listed.iter().filter_map(parse_neighbour).collect())
+        let messages = self
+            .dump(RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()))
+            .await;
+        Ok(messages
+            .map_err(Error::netlink("list neighbours"))?
+            .iter()
+            .filter_map(|message| match message {
+                RouteNetlinkMessage::NewNeighbour(neighbour) => parse_neighbour(neighbour),
+                _ => None,
+            })
+            .collect())
     }
 
     /// The nsid that this namespace has assigned to the one open as `file`; `None` if there is none.
     pub(crate) async fn nsid(&self, file: u32) -> Result<Option<i32>, Error> {
-        let mut message = NsidMessage::default();
-        message.attributes.push(NsidAttribute::Fd(file));
+        let mut message = NsIdMessage::default();
+        message.attributes.push(NsIdAttribute::Fd(file));
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetNsId(message));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
         let failed = || Error::netlink("look up a namespace's number");
-        let mut handle = self.handle.clone();
-        let mut answers = handle.request(request).map_err(failed())?;
+        let mut answers = self.handle.request(request).map_err(failed())?;
         let mut number = None;
         while let Some(answer) = answers.next().await {
-            match answer.payload {
-                NetlinkPayload::Error(e) if e.code.is_some() => {
-                    return Err(failed()(rtnetlink::Error::NetlinkError(e)));
-                }
+            match answer.map_err(failed())?.payload {
+                NetlinkPayload::Error(e) => return Err(failed()(rtnetlink::Error::NetlinkError(e))),
                 NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewNsId(found)) => {
                     number = found.attributes.iter().find_map(|attribute| match attribute {
-                        NsidAttribute::Id(id) if *id >= 0 => Some(*id),
+                        NsIdAttribute::Id(id) if *id >= 0 => Some(*id),
                         _ => None,
                     });
                 }
@@ -320,7 +333,7 @@ impl Netlink {
 fn one(answer: Result<Option<LinkMessage>, rtnetlink::Error>) -> Result<Option<Link>, rtnetlink::Error> {
     match answer {
         Ok(message) => Ok(message.as_ref().map(parse_link)),
-        Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -nix::libc::ENODEV => Ok(None),
+        Err(rtnetlink::Error::NetlinkError(e)) if e.code == -nix::libc::ENODEV => Ok(None),
         Err(e) => Err(e),
     }
 }
@@ -336,7 +349,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
     let mut link = Link {
         ifindex: message.header.index,
         up: message.header.flags.contains(LinkFlags::Up),
-        no_arp: message.header.flags.contains(LinkFlags::Noarp),
+        no_arp: message.header.flags.contains(LinkFlags::NoArp),
         promiscuous: message.header.flags.contains(LinkFlags::Promisc),
         is_bare: matches!(
             message.header.link_layer_type,
@@ -363,7 +376,7 @@ pub(crate) fn parse_link(message: &LinkMessage) -> Link {
             LinkAttribute::Address(mac) => link.mac = mac.as_slice().try_into().unwrap_or_default(),
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
             LinkAttribute::Qdisc(kind) => link.has_qdisc = !matches!(kind.as_str(), "noqueue" | "noop"),
-            LinkAttribute::Carrier(carrier) => link.carrier = *carrier != 0,
+            LinkAttribute::Carrier(carrier) => link.carrier = *carrier,
             LinkAttribute::OperState(state) => oper_state = *state,
             LinkAttribute::Controller(master) => link.master = Some(*master).filter(|master| *master != 0),
             LinkAttribute::Link(peer) => link.peer.0 = Some(*peer),
@@ -413,7 +426,7 @@ fn parse_address(message: &AddressMessage) -> Option<InterfaceAddress> {
         tentative: message
             .header
             .flags
-            .intersects(AddressHeaderFlags::Tentative | AddressHeaderFlags::Dadfailed),
+            .intersects(AddressHeaderFlags::Tentative | AddressHeaderFlags::DadFailed),
         deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
         ours,
     })
@@ -431,7 +444,18 @@ fn parse_route(message: &RouteMessage) -> Option<Route> {
     })
 }
 
-/// The gateway, of a route or of one of its next hops.
+/// The gateway of one next hop of a multipath route.
+pub(crate) fn hop_gateway(hop: &RouteNextHop) -> Option<IpAddr> {
+    hop.attributes.iter().find_map(|attribute| match attribute {
+        RouteNextHopAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+        RouteNextHopAttribute::Gateway(RouteAddress::Inet6(v6)) | RouteNextHopAttribute::Via(RouteVia::Inet6(v6)) => {
+            Some(IpAddr::V6(*v6))
+        }
+        _ => None,
+    })
+}
+
+/// The gateway of a route.
 pub(crate) fn gateway(attribute: &RouteAttribute) -> Option<IpAddr> {
     match attribute {
         RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
@@ -471,7 +495,7 @@ fn parse_neighbour(message: &NeighbourMessage) -> Option<((u32, IpAddr), Neighbo
         NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => {
             (true, false)
         }
-        NeighbourState::Permanent | NeighbourState::Noarp => (true, true),
+        NeighbourState::Permanent | NeighbourState::NoArp => (true, true),
         _ => (false, false),
     };
     matches!(message.header.family, AddressFamily::Inet | AddressFamily::Inet6).then_some(())?;

@@ -54,9 +54,9 @@ fn dump() -> io::Result<BTreeMap<u32, Object>> {
 fn parse(attributes: &[u8]) -> Option<(u32, Object)> {
     let number = |bytes: &[u8]| bytes.first_chunk().copied().map(u32::from_ne_bytes);
     let (mut id, mut object) = (None, Object::default());
-    for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
+    for attribute in NlasIterator::new(attributes).ok()? {
         let value = attribute.value();
-        match attribute.kind() {
+        match attribute.kind_bare() {
             NHA_ID => id = number(value),
             NHA_GROUP => object.members = value.chunks(STRUCT_SIZE).filter_map(number).collect(),
             NHA_OIF => object.hop.ifindex = number(value)?,

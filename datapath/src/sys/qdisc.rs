@@ -12,16 +12,16 @@ use crate::error::Error;
 impl Netlink {
     /// The kind of the ingress qdisc, if there is one.
     pub(crate) async fn ingress_qdisc(&self, link: &Link) -> Result<Option<String>, Error> {
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetQueueDiscipline(message(link)));
+        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetQdisc(message(link)));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_ECHO;
-        let answers = self.handle.clone().request(request);
+        let answers = self.handle.request(request);
         let answers = answers.map_err(Error::netlink(format!("look at the qdiscs of {}", link.name)))?;
         let qdiscs = answers
             .collect::<Vec<_>>()
             .await
             .into_iter()
-            .filter_map(|answer| match answer.payload {
-                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewQueueDiscipline(qdisc)) => Some(qdisc),
+            .filter_map(|answer| match answer.ok()?.payload {
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewQdisc(qdisc)) => Some(qdisc),
                 _ => None,
             });
         Ok(qdiscs
@@ -34,9 +34,9 @@ impl Netlink {
 
     /// Removes the ingress qdisc and its filters.
     pub(crate) async fn remove_ingress_qdisc(&self, link: &Link) -> Result<(), Error> {
-        let mut request = self.handle.qdisc().del(link.ifindex.cast_signed());
-        *request.message_mut() = message(link);
-        request
+        self.handle
+            .qdisc()
+            .del(message(link))
             .execute()
             .await
             .map_err(Error::netlink(format!("remove the ingress qdisc of {}", link.name)))

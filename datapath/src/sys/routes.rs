@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
 
 use super::netlink::{Netlink, OUR_PROTOCOL, READ_MAX, at_most};
@@ -24,12 +25,10 @@ pub(crate) struct Route {
 /// The routes through an interface of this thread's namespace. Only the start of a long table is read, which holds the
 /// default routes; adding a route that was missed fails with `EEXIST`.
 pub(crate) async fn routes(ifindex: u32) -> Result<Vec<Route>, Error> {
-    let v4 = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let v6 = RouteMessageBuilder::<Ipv6Addr>::new().build();
     let mut routes = Vec::new();
-    for family in [v4, v6] {
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let netlink = Netlink::connect()?;
-        let listed = at_most(READ_MAX, netlink.handle.route().get(family).execute()).await;
+        let listed = at_most(READ_MAX, netlink.dump_routes(family)).await;
         let listed = listed.map_err(Error::netlink("list the routes in the namespace"))?;
         routes.extend(listed.iter().filter_map(|message| parse(message, ifindex)));
     }
@@ -61,11 +60,11 @@ impl Netlink {
 fn message(ifindex: u32, to: IpNet, gateway: IpAddr) -> RouteMessage {
     let ours = RouteProtocol::Other(OUR_PROTOCOL);
     let mut message = match gateway {
-        IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new()
+        IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new_static()
             .gateway(v4)
             .protocol(ours)
             .build(),
-        IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new()
+        IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new_static()
             .gateway(v6)
             .protocol(ours)
             .build(),

@@ -10,7 +10,7 @@ use rtnetlink::packet_core::NlasIterator;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::dump::{dump, raw_dump};
+use super::dump::raw_dump;
 use super::netlink::Netlink;
 use crate::error::Error;
 
@@ -112,7 +112,7 @@ impl RoutingPolicy {
 
 impl Netlink {
     pub(crate) async fn routing_policy(&self) -> Result<RoutingPolicy, Error> {
-        let messages = dump(&self.handle, RouteNetlinkMessage::GetRule(RuleMessage::default())).await;
+        let messages = self.dump(RouteNetlinkMessage::GetRule(RuleMessage::default())).await;
         let messages = messages.map_err(Error::netlink("list routing rules"))?;
         let mut rules = Vec::from_iter(messages.iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRule(rule) => parse_rule(rule),
@@ -143,13 +143,13 @@ fn parse_rule(RuleMessage { header, attributes, .. }: &RuleMessage) -> Option<Ru
             RuleAttribute::Destination(address) => {
                 selector.destination = IpNet::new(*address, header.dst_len).ok()?.trunc()
             }
-            RuleAttribute::IpProtocol(protocol) => selector.protocol = Some((*protocol).into()),
+            RuleAttribute::IpProtocol(protocol) => selector.protocol = (*protocol).try_into().ok(),
             RuleAttribute::SourcePortRange(range) => selector.source_ports = Some(range.start..=range.end),
             RuleAttribute::DestinationPortRange(range) => selector.ports = Some(range.start..=range.end),
             RuleAttribute::FwMark(mark) => can_match &= *mark == 0,
-            RuleAttribute::Iifname(name) => can_match &= name == "lo",
+            RuleAttribute::IifName(name) => can_match &= name == "lo",
             RuleAttribute::UidRange(range) => can_match &= range.start == 0,
-            RuleAttribute::Oifname(_) | RuleAttribute::L3MDev(_) | RuleAttribute::TunId(_) => can_match = false,
+            RuleAttribute::OifName(_) | RuleAttribute::L3MDev | RuleAttribute::TunId(_) => can_match = false,
             _ => {}
         }
     }
@@ -199,8 +199,8 @@ fn parse_ipsec_policy(payload: &[u8]) -> Option<(u32, IpsecPolicy)> {
         (mask != 0).then_some(port & mask..=port | !mask)
     };
     let (direction, blocks, mut encrypts) = (info[160], info[161] != 0, false);
-    for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
-        match attribute.kind() {
+    for attribute in NlasIterator::new(attributes).ok()? {
+        match attribute.kind_bare() {
             XFRMA_TMPL => encrypts = true,
             XFRMA_MARK | XFRMA_IF_ID if attribute.value().first_chunk() != Some(&[0; 4]) => return None,
             _ => {}

@@ -72,8 +72,8 @@ impl VlanVeth {
                 .build();
             let pair = LinkVeth::new(name, &far_name)
                 .address(mac(2))
-                .append_extra_attribute(LinkAttribute::Group(group(node)))
-                .set_info_data(InfoData::Veth(InfoVeth::Peer(far)));
+                .append_attribute(LinkAttribute::Group(group(node)))
+                .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(far)]));
             netlink
                 .handle
                 .link()

@@ -317,13 +317,13 @@ pub(crate) fn message(node: NodeId, name: &str, tunnel: Tunnel) -> LinkMessage {
             .port_range(SOURCE_PORTS.0, SOURCE_PORTS.1)
             .learning(false)
             .udp_zero_csum6_rx(true)
-            .append_extra_attribute(group)
+            .append_attribute(group)
             .build(),
         Encapsulation::Geneve => LinkMessageBuilder::<LinkGeneve>::new(name)
             .append_info_data(InfoGeneve::CollectMetadata)
             .append_info_data(InfoGeneve::Port(tunnel.port))
             .append_info_data(InfoGeneve::UdpZeroCsum6Rx(true))
-            .append_extra_attribute(group)
+            .append_attribute(group)
             .build(),
     }
 }

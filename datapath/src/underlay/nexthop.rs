@@ -7,10 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use datapath_common::{PEER_RESOLVED, Peer};
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourExtFlags, NeighbourFlags, NeighbourMessage, NeighbourState,
-};
+use rtnetlink::NeighbourMessageBuilder;
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourExtFlags, NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::RouteProtocol;
 use tracing::debug;
 
@@ -123,25 +121,18 @@ pub(crate) async fn keep_resolved(
     if known || !resolvable {
         return;
     }
-    let request = || {
-        let mut request = netlink
-            .handle
-            .neighbours()
-            .add(peer.ifindex, next_hop)
-            .state(NeighbourState::None)
-            .replace();
-        let protocol = NeighbourAttribute::Protocol(RouteProtocol::Other(OUR_PROTOCOL));
-        request.message_mut().attributes.push(protocol);
-        request
+    let entry = || {
+        NeighbourMessageBuilder::new()
+            .ifindex(peer.ifindex)
+            .destination(next_hop)
+            .state(NeighbourState::empty())
+            .append_attribute(NeighbourAttribute::Protocol(RouteProtocol::Other(OUR_PROTOCOL)))
     };
-    let mut managed = request();
-    managed
-        .message_mut()
-        .attributes
-        .push(NeighbourAttribute::ExtFlags(NeighbourExtFlags::Managed));
-    if let Err(refused) = managed.execute().await {
+    let add = |entry: NeighbourMessageBuilder| netlink.handle.neighbour().replace(entry.build()).execute();
+    let managed = NeighbourAttribute::ExtFlags(NeighbourExtFlags::Managed);
+    if let Err(refused) = add(entry().append_attribute(managed)).await {
         debug!(%next_hop, %refused, "no managed neighbour");
-        if let Err(refused) = request().flags(NeighbourFlags::Use).execute().await {
+        if let Err(refused) = add(entry().flags(NeighbourFlags::Use)).await {
             debug!(%next_hop, %refused, "no neighbour");
         }
     }
@@ -156,15 +147,13 @@ pub(crate) async fn release_neighbours(netlink: &Netlink, peers: &BTreeMap<u32, 
         .filter(|(key, Neighbour { ours, .. })| *ours && !needed.contains(key));
     let mut released = 0;
     for ((ifindex, destination), _) in stale {
-        let mut message = NeighbourMessage::default();
-        message.header.ifindex = *ifindex;
-        let (family, attribute) = match destination {
-            IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(*v4)),
-            IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(*v6)),
-        };
-        message.header.family = family;
-        message.attributes.push(NeighbourAttribute::Destination(attribute));
-        match netlink.handle.neighbours().del(message).execute().await {
+        match netlink
+            .handle
+            .neighbour()
+            .del_neigh(*ifindex, *destination)
+            .execute()
+            .await
+        {
             Ok(()) => released += 1,
             Err(refused) => debug!(%destination, %refused, "the neighbour stays"),
         }

@@ -4,15 +4,13 @@
 //! addresses, or through another if that one has lost its carrier.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use futures::TryStreamExt as _;
-use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteNextHop, RouteNextHopFlags};
 
 use super::nexthop::Ends;
 use crate::error::Error;
-use crate::sys::netlink::{Link, Netlink, Route, gateway, route_mtu};
+use crate::sys::netlink::{Link, Netlink, Route, hop_gateway, route_mtu};
 
 /// The interfaces that lead to each tunnel's peer, by tunnel ID.
 pub(crate) type Uplinks = BTreeMap<u32, BTreeSet<u32>>;
@@ -44,24 +42,9 @@ impl Netlink {
 
     /// The next hops of a multipath route; empty for an ordinary route.
     async fn next_hops(&self, (local, remote): Ends) -> Result<Vec<Route>, Error> {
-        let mut message = match (local, remote) {
-            (IpAddr::V4(local), IpAddr::V4(remote)) => RouteMessageBuilder::<Ipv4Addr>::new()
-                .destination_prefix(remote, 32)
-                .source_prefix(local, 32)
-                .build(),
-            (IpAddr::V6(local), IpAddr::V6(remote)) => RouteMessageBuilder::<Ipv6Addr>::new()
-                .destination_prefix(remote, 128)
-                .source_prefix(local, 128)
-                .build(),
-            _ => return Ok(Vec::new()),
-        };
         // Request the whole FIB entry, and not only the next hop chosen for these addresses.
-        message.header.flags.insert(RouteFlags::FibMatch);
-        match self.handle.route().get(message).execute().try_next().await {
-            Ok(message) => Ok(message.as_ref().map(parse_next_hops).unwrap_or_default()),
-            Err(rtnetlink::Error::NetlinkError(_)) => Ok(Vec::new()),
-            Err(e) => Err(Error::netlink(format!("look up the next hops to {remote}"))(e)),
-        }
+        let entry = self.lookup(local, remote, RouteFlags::FibMatch).await?;
+        Ok(entry.as_ref().map(parse_next_hops).unwrap_or_default())
     }
 }
 
@@ -75,7 +58,7 @@ fn parse_next_hops(message: &RouteMessage) -> Vec<Route> {
     let hops = hops.into_iter().flatten().filter(usable);
     hops.map(|hop| Route {
         ifindex: hop.interface_index,
-        gateway: hop.attributes.iter().find_map(gateway),
+        gateway: hop_gateway(hop),
         mtu,
     })
     .collect()
@@ -143,7 +126,7 @@ mod tests {
             hop
         };
         let mut message = RouteMessage::default();
-        let hops = vec![next(2, RouteNextHopFlags::Dead), next(3, RouteNextHopFlags::Onlink)];
+        let hops = vec![next(2, RouteNextHopFlags::Dead), next(3, RouteNextHopFlags::OnLink)];
         message.attributes.push(RouteAttribute::MultiPath(hops));
         let parsed: Vec<u32> = parse_next_hops(&message).iter().map(|hop| hop.ifindex).collect();
         assert_eq!(parsed, [3]);

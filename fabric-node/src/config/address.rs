@@ -45,7 +45,7 @@ impl FromStr for AdvertisedAddress {
         let bare = || {
             text.parse::<IpAddr>()
                 .ok()
-                .or_else(|| text.strip_prefix('[')?.strip_suffix(']')?.parse().ok())
+                .or_else(|| text.strip_circumfix('[', ']')?.parse().ok())
         };
         let read = text.parse().ok().map(whole).or_else(|| Some((bare()?, None)));
         read.map(|(ip, port)| Self { ip, port }).ok_or_else(|| AddressError {

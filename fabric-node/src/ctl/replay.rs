@@ -85,9 +85,7 @@ fn package(file: &Path) -> Result<Package, Problem> {
 
 fn frames(path: &Path) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     let ethernet = |link| {
-        (link == DataLink::ETHERNET)
-            .then_some(())
-            .ok_or("not a capture of Ethernet frames; capture on one interface, not on `any`")
+        (link == DataLink::ETHERNET).ok_or("not a capture of Ethernet frames; capture on one interface, not on `any`")
     };
     let (bytes, mut frames) = (std::fs::read(path)?, Vec::new());
     if let Ok(mut reader) = PcapReader::new(&bytes[..]) {
@@ -99,7 +97,7 @@ fn frames(path: &Path) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     }
     let mut reader = PcapNgReader::new(&bytes[..]).map_err(|_| "not a pcap or pcapng file")?;
     while let Some(block) = reader.next_block() {
-        match block? {
+        match block?.0 {
             Block::InterfaceDescription(it) => ethernet(it.linktype)?,
             Block::EnhancedPacket(it) => frames.push(it.data.into()),
             Block::SimplePacket(it) => frames.push(it.data.into()),

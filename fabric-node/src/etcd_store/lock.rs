@@ -193,7 +193,7 @@ impl Lock {
         let is_locked = Compare::version(self.key.as_str(), CompareOp::Greater, 0);
         let transaction = Txn::new().when([is_locked]).and_then(Vec::from_iter(nested));
         let response = with_timeout(kv.txn(transaction)).await?;
-        response.succeeded().then_some(()).ok_or(SessionError::LeaseExpired)
+        response.succeeded().ok_or(SessionError::LeaseExpired)
     }
 
     /// Stores the package of a Function, and returns the operations that delete its other packages. Packages would

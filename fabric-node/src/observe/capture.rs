@@ -8,15 +8,16 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use membership::id::{Label, NodeId};
 use overlay::object::Kind;
-use pcap_file::pcapng::PcapNgWriter;
+use pcap_file::DataLink;
 use pcap_file::pcapng::blocks::enhanced_packet::EnhancedPacketBlock;
 use pcap_file::pcapng::blocks::interface_description::{
-    InterfaceDescriptionBlock, InterfaceDescriptionOption as Interface,
+    InterfaceDescriptionBlock, InterfaceDescriptionOption as Interface, InterfaceTsResolution,
 };
 use pcap_file::pcapng::blocks::interface_statistics::{
     InterfaceStatisticsBlock, InterfaceStatisticsOption as Statistic,
 };
-use pcap_file::{DataLink, PcapResult};
+use pcap_file::pcapng::blocks::opt_common::CommonOption;
+use pcap_file::pcapng::{PcapNgWriteError, PcapNgWriter};
 use tokio::time::{Instant, sleep};
 
 use super::agent::{Agent, Call, Frames, Subject};
@@ -83,7 +84,7 @@ pub(crate) async fn start(
     let mut file = PcapNgWriter::new(Vec::new()).map_err(internal)?;
     let options = vec![
         Interface::IfName(format!("{domain}/{endpoint}").into()),
-        Interface::IfTsResol(9),
+        Interface::IfTsResol(InterfaceTsResolution::NANO),
     ];
     file.write_pcapng_block(InterfaceDescriptionBlock {
         linktype: DataLink::ETHERNET,
@@ -127,7 +128,7 @@ pub(crate) async fn start(
 
 impl RunningCapture {
     /// Writes the buffered packets, and returns whether the capture continues.
-    async fn poll(&mut self) -> PcapResult<bool> {
+    async fn poll(&mut self) -> Result<bool, PcapNgWriteError> {
         let (agent, is_last) = (&self.session.agent, Instant::now() >= self.deadline);
         let (frames, missed) = match agent.call::<Frames>(self.host, &Call::Poll(self.session.id)).await {
             Some(Ok(answer)) => answer,
@@ -160,22 +161,16 @@ impl RunningCapture {
         }
     }
 
-    fn finish(&mut self, problem: Option<String>) -> PcapResult<bool> {
+    fn finish(&mut self, problem: Option<String>) -> Result<bool, PcapNgWriteError> {
         let options = problem
-            .map(|it| Statistic::Comment(it.into()))
+            .map(|it| Statistic::Common(CommonOption::Comment(it.into())))
             .into_iter()
             .chain([Statistic::IsbOsDrop(self.missed)])
             .collect();
-        // The library writes one 64-bit number where the format has the high word first.
-        let timestamp = (wallclock::since_epoch().as_nanos() as u64).rotate_left(if cfg!(target_endian = "little") {
-            32
-        } else {
-            0
-        });
         self.file
             .write_pcapng_block(InterfaceStatisticsBlock {
                 interface_id: 0,
-                timestamp,
+                timestamp: wallclock::since_epoch(),
                 options,
             })
             .map(|_| false)

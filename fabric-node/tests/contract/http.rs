@@ -141,7 +141,7 @@ async fn openapi_parameters_match_served_paths() {
     for (path, methods) in document["paths"].as_object().expect("paths") {
         let in_path: Vec<&str> = path
             .split('/')
-            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+            .filter_map(|part| part.strip_circumfix('{', '}'))
             .collect();
         for (method, operation) in methods.as_object().expect("methods") {
             let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();

@@ -55,7 +55,7 @@ fn config_error(error: impl std::fmt::Display) -> TlsError {
 
 /// The server configuration for both protocols, presenting `certificate` (DER).
 pub(crate) fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<quinn::ServerConfig, TlsError> {
-    let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut tls = ServerConfig::builder_with_provider(crate::pki::tls::provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(config_error)?
         .with_client_cert_verifier(roots.verifier())
@@ -84,7 +84,7 @@ pub(crate) fn joiner(roots: &Roots) -> Result<quinn::ClientConfig, TlsError> {
 
 /// The client configuration for renewing: it pins the anchor's key, and presents no certificate.
 pub(crate) fn renewer(cluster: ClusterId, anchor: [u8; 32]) -> Result<quinn::ClientConfig, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::pki::tls::provider();
     let tls = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
         .map_err(config_error)?
@@ -97,12 +97,10 @@ pub(crate) fn renewer(cluster: ClusterId, anchor: [u8; 32]) -> Result<quinn::Cli
 type ClientBuilder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
 fn client(roots: Arc<RootCertStore>) -> Result<ClientBuilder, TlsError> {
-    Ok(
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(config_error)?
-            .with_root_certificates(roots),
-    )
+    Ok(ClientConfig::builder_with_provider(crate::pki::tls::provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(config_error)?
+        .with_root_certificates(roots))
 }
 
 fn quic_client_config(mut tls: ClientConfig, protocol: &[u8]) -> Result<quinn::ClientConfig, TlsError> {

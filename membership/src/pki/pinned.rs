@@ -78,7 +78,7 @@ mod tests {
         let now = Duration::from_secs(1_800_000_000);
         let (cluster, other) = (ClusterId::from_random([1; 16]), ClusterId::from_random([2; 16]));
         let key = NodeKey::from_seed(&[3; 32]);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::pki::tls::provider();
         let pinned = PinnedKeyVerifier::new(cluster, key.public(), provider);
         let takes = |cluster, key: &NodeKey| {
             let authority = Authority::create(cluster, NodeKey::generate(), now).unwrap();

@@ -112,7 +112,7 @@ fn store(roots: &[Bytes]) -> Result<Arc<RootCertStore>, PkiError> {
 }
 
 fn verifier(store: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::pki::tls::provider();
     WebPkiClientVerifier::builder_with_provider(store, provider)
         .allow_unauthenticated()
         .build()

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
@@ -21,7 +22,7 @@ const PROTOCOL: &[u8] = b"http/1.1";
 /// Builds a server configuration that presents `certificate` (DER) and accepts any client certificate of the cluster,
 /// including a node's. The caller must check the client's identity.
 pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<ServerConfig, PkiError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.store(), provider.clone())
         .clear_root_hint_subjects()
         .build()
@@ -39,7 +40,7 @@ pub fn server(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<Serve
 
 /// Builds a client configuration that presents `certificate` (DER).
 pub fn client(key: &NodeKey, certificate: &Bytes, roots: &Roots) -> Result<ClientConfig, PkiError> {
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut tls = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(setup_error)?
         .with_root_certificates(roots.store())
@@ -67,4 +68,13 @@ fn private_key_der(key: &NodeKey) -> Result<PrivateKeyDer<'static>, PkiError> {
 
 fn setup_error(error: impl std::fmt::Display) -> PkiError {
     PkiError::Untrusted(format!("TLS cannot be set up: {error}"))
+}
+
+/// The cryptographic primitives of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but certificates and QUIC already need it"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

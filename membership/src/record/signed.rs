@@ -226,7 +226,7 @@ impl<T: Content> Signed<T> {
         let signer = self.value().signer();
         let (signature, payload) = self.raw().split().ok_or(SignedError::Malformed)?;
         let good = NodeId::of_key(key.as_bytes()) == signer && check(key, T::CONTEXT, payload, signature);
-        good.then_some(()).ok_or(SignedError::BadSignature(signer))
+        good.ok_or(SignedError::BadSignature(signer))
     }
 
     /// Decodes a value without checking its signature. Use it only for data from this node's own disk, or to find out

@@ -210,7 +210,7 @@ async fn connect_until_closed(
     let cluster = peer.cluster();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(cluster.roots[0].to_vec())).unwrap();
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = rustls::ClientConfig::builder_with_provider(pki::tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots);

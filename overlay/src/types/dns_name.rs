@@ -46,7 +46,7 @@ impl DnsName {
     }
 
     pub(crate) fn without_final_dot(&self) -> &str {
-        self.0.strip_suffix('.').unwrap_or(&self.0)
+        self.0.trim_suffix('.')
     }
 }
 
@@ -79,7 +79,7 @@ impl FromStr for DnsName {
         let is_label = |label: &str| {
             (1..64).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
         };
-        let bare = text.strip_suffix('.').unwrap_or(text);
+        let bare = text.trim_suffix('.');
         let limit = if is_relative(text) { RELATIVE_MAX } else { LENGTH_MAX };
         if bare.len() > limit || !bare.split('.').all(is_label) {
             return Err(NotADnsName(text.to_owned()));

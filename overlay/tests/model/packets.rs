@@ -122,9 +122,8 @@ impl Packets {
     /// A fragment with the identification `number`. `offset` is in units of eight bytes.
     pub(crate) fn fragment(self, protocol: u8, number: u16, offset: u16, more: bool, data: &[u8]) -> Vec<u8> {
         let place = IpFragOffset::try_new(offset).unwrap();
-        let ether_type: [u8; 2];
         let mut packet = Vec::new();
-        match (self.source, self.destination) {
+        let ether_type = match (self.source, self.destination) {
             (IpAddr::V4(from), IpAddr::V4(to)) => {
                 let length = data.len() as u16;
                 let mut header =
@@ -135,7 +134,7 @@ impl Packets {
                 header.fragment_offset = place;
                 header.header_checksum = header.calc_header_checksum();
                 header.write(&mut packet).unwrap();
-                ether_type = [0x08, 0x00];
+                [0x08, 0x00]
             }
             (IpAddr::V6(from), IpAddr::V6(to)) => {
                 let header = Ipv6Header {
@@ -150,10 +149,10 @@ impl Packets {
                 Ipv6FragmentHeader::new(protocol.into(), place, more, number.into())
                     .write(&mut packet)
                     .unwrap();
-                ether_type = [0x86, 0xdd];
+                [0x86, 0xdd]
             }
             other => panic!("{other:?}"),
-        }
+        };
         [&self.macs.1[..], &self.macs.0, &ether_type, &packet, data].concat()
     }
 }

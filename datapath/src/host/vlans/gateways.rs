@@ -71,7 +71,7 @@ impl Datapath {
         // The host gets no address here, but IPv6 stays on for the gateway's MLD reports.
         set_ipv6(&near.name, "accept_ra", "0")?;
         self.netlink.disable_link_local(near).await?;
-        let settings = LinkUnspec::new_with_index(near.ifindex)
+        let settings = LinkUnspec::new_with_ifindex(near.ifindex)
             .arp(false)
             .mtu(mtu)
             .up()

@@ -40,7 +40,7 @@ pub(crate) async fn set(
             continue;
         };
         if let Some(link) = links.get(&ifindex) {
-            let message = LinkUnspec::new_with_index(ifindex).promiscuous(false).build();
+            let message = LinkUnspec::new_with_ifindex(ifindex).promiscuous(false).build();
             netlink
                 .change(message, format!("end promiscuous mode on {}", link.name))
                 .await?;

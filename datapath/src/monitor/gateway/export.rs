@@ -157,7 +157,7 @@ impl Exporter {
         netlink.disable_link_local(link).await?;
         // The host may enable IPv6 only on its uplinks.
         set_ipv6(&link.name, "disable_ipv6", "0")?;
-        let message = LinkUnspec::new_with_index(link.ifindex)
+        let message = LinkUnspec::new_with_ifindex(link.ifindex)
             .alias(&self.alias)
             .address(EXPORT_MAC.into())
             .arp(false);
@@ -165,8 +165,7 @@ impl Exporter {
         let mut address = netlink
             .handle
             .address()
-            .add(link.ifindex, DEVICE_ADDRESS.into(), 32)
-            .replace();
+            .replace_ip(link.ifindex, DEVICE_ADDRESS.into(), 32);
         address.message_mut().header.scope = AddressScope::Link;
         address.execute().await.map_err(Error::netlink(action()))?;
         netlink.up(link).await
@@ -186,8 +185,7 @@ async fn set_routes(
         let added = netlink
             .handle
             .route()
-            .add(route(*prefix, ifindex, metric))
-            .replace()
+            .replace(route(*prefix, ifindex, metric))
             .execute()
             .await;
         result = result.and(added.map_err(Error::netlink(format!("add a route to {prefix}"))));

@@ -75,7 +75,7 @@ impl History {
             if judged == 0 {
                 return false;
             }
-            let bit = judged & judged.wrapping_neg();
+            let bit = judged.isolate_lowest_one();
             if (self.answered & bit != 0) != answered {
                 return false;
             }

@@ -38,8 +38,8 @@ pub(crate) fn vtep(number: u8, v4: bool, v6: bool) -> Vtep {
         panic!("an IPv4 and an IPv6 address")
     };
     Vtep {
-        ipv4: Some(ipv4).filter(|_| v4),
-        ipv6: Some(ipv6).filter(|_| v6),
+        ipv4: v4.then_some(ipv4),
+        ipv6: v6.then_some(ipv6),
         port: VXLAN,
         underlay_mtu: UNDERLAY_MTU,
     }

@@ -156,7 +156,7 @@ impl FromStr for Precondition {
             return Err(ApiError::bad_request(format!("If-Match: more than {LISTED_MAX} tags")));
         }
         let version = |tag: &&str| {
-            let bare = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
+            let bare = tag.strip_circumfix('"', '"');
             bare.and_then(|bare| bare.parse().ok()).ok_or_else(|| wrong(tag))
         };
         tags.iter().map(version).collect::<Result<_, _>>().map(Self::Version)

@@ -139,7 +139,7 @@ fn manifest(domain: &str, kind: &str, name: &str, spec: Option<&Value>) -> Strin
     };
     let manifest = Manifest {
         kind,
-        domain: Some(domain).filter(|_| kind != "Domain"),
+        domain: (kind != "Domain").then_some(domain),
         name,
         spec,
     };

@@ -230,8 +230,8 @@ fn one_member_lying_about_confirmations_does_not_get_a_tombstone_collected() {
         cluster.confirm(0);
         cluster.confirm(1);
     }
-    for node in 0..2 {
-        assert!(!cluster.replicas[node].floor(&domain("red")).unwrap().contains(dot));
+    for replica in &cluster.replicas[..2] {
+        assert!(!replica.floor(&domain("red")).unwrap().contains(dot));
     }
     assert_eq!(cluster.tombstone_counts()[..2], [1, 1]);
 }

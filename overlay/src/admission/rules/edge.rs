@@ -420,5 +420,5 @@ impl<'a> Rules<'a> {
 }
 
 pub(super) fn require(holds: bool, path: &'static str, fault: Fault) -> Checked {
-    holds.then_some(()).ok_or((path, fault))
+    holds.ok_or((path, fault))
 }

@@ -20,7 +20,7 @@ impl Wiretap {
         captured.must_lack("ip[6:2] & 0x3fff != 0")?;
         let (mut reader, mut frames) = (PcapReader::new(File::open(captured.path())?)?, Vec::new());
         while let Some(packet) = reader.next_packet() {
-            frames.push(packet?.data.into_owned());
+            frames.push(packet?.data().to_vec());
         }
         Ok(frames)
     }

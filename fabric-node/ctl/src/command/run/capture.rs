@@ -11,6 +11,7 @@ use fabric_client::Method;
 use fabric_client::types::error::ApiError;
 use fabric_client::types::observe::CaptureRequest;
 use pcap_file::pcapng::blocks::interface_statistics::InterfaceStatisticsOption as Statistic;
+use pcap_file::pcapng::blocks::opt_common::CommonOption;
 use pcap_file::pcapng::{Block, PcapNgParser};
 
 use super::Session;
@@ -146,7 +147,7 @@ impl Write for Sink<'_> {
             for option in block.into_interface_statistics().into_iter().flat_map(|it| it.options) {
                 match option {
                     Statistic::IsbOsDrop(count) => self.missed = count,
-                    Statistic::Comment(text) => self.problem = Some(text.into()),
+                    Statistic::Common(CommonOption::Comment(text)) => self.problem = Some(text.into()),
                     _ => {}
                 }
             }

@@ -44,7 +44,7 @@ impl Ports {
     /// The ranges to match: `0..=65535` for all ports.
     pub fn ranges(&self) -> Vec<RangeInclusive<u16>> {
         if self.0.is_empty() {
-            vec![0..=u16::MAX]
+            vec![RangeInclusive::new(0, u16::MAX)]
         } else {
             self.0.iter().map(|range| range.low..=range.high).collect()
         }
@@ -178,7 +178,7 @@ mod tests {
     fn port_list_needs_1_to_16_disjoint_ranges() {
         let ports = |texts: &[&str]| Ports::of(texts.iter().map(|text| text.parse().unwrap()).collect());
         assert_eq!(ports(&["443", "80"]).unwrap().ranges(), [80..=80, 443..=443]);
-        assert_eq!(Ports::ALL.ranges(), [0..=65535]);
+        assert_eq!(Ports::ALL.ranges(), [RangeInclusive::new(0, 65535)]);
         assert_eq!(ports(&[]), Err(PolicyError::NoPorts.into()));
         let overlap = ports(&["80-90", "90"]).unwrap_err().to_string();
         assert_eq!(overlap, "80-90 and 90 overlap");
