@@ -10,6 +10,8 @@ use nix::libc;
 
 const MAPPED_MIN: usize = 4 << 20;
 const PAGE_MIN: usize = 4096;
+/// By default, mimalloc releases only whole huge pages, so a single live object keeps 2 MiB resident.
+const RELEASED_MIN_KIB: libc::c_long = 64;
 
 /// An allocator that maps buffers of 4 MiB or more directly, and leaves the others to `Heap`.
 #[derive(Debug)]
@@ -17,8 +19,11 @@ pub struct MapLargeBuffers<Heap>(pub Heap);
 
 /// Returns mimalloc's free pages to the kernel. Otherwise only later allocations do that, and an idle process keeps them.
 pub fn release_free_memory() {
-    // SAFETY: it has no preconditions, and any thread may call it.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    // SAFETY: these have no preconditions, and any thread may call them.
+    unsafe {
+        libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_arena_purge_min_size, RELEASED_MIN_KIB);
+        libmimalloc_sys::mi_collect(true);
+    }
 }
 
 fn is_mapped(layout: Layout) -> bool {
