@@ -25,6 +25,7 @@ pub fn choose_node(walk: &mut Walk, gateway: &Gateway) -> Result<u32, Reason> {
     let (hash, arrives_from) = (transport::entropy(walk).hash(), return_node(walk));
     walk.nat.soft_state |= !walk.nat.stateful || walk.nat.entry.flags & TRANSLATION_SNAT == 0;
     let mut best = 0;
+    #[allow(clippy::needless_range_loop, reason = "the verifier needs a counted loop")]
     for position in 0..NODES_MAX {
         best = best.max(rank_node(
             gateway.nodes[position],
