@@ -91,7 +91,7 @@ pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Rea
     adjust_payload(packet, MOVED as i32)?;
     packet.store(UPPER, MOVED, &walk.quote)?;
     // In UDP, 0 would mean that there is no checksum.
-    packet.at_mut::<Checksum>(field)?.0 = match folded(total) {
+    packet.at_mut::<Checksum>(field)?.0 = match folded(total.into()) {
         0 => 0xffff,
         checksum => checksum,
     };
@@ -99,18 +99,19 @@ pub fn complete_checksum(packet: &mut Packet, walk: &mut Walk) -> Result<(), Rea
 }
 
 /// The sum of the IP packet's bytes from an offset on. Only the last part needs a cleared buffer, which is costly to verify.
+/// The result must fit one register: LLVM 23 returns a wider one in two, which the verifier rejects.
 #[inline(never)]
-fn sum_from(packet: &Packet, start: u32, walk: &mut Walk) -> Result<u64, Reason> {
+fn sum_from(packet: &Packet, start: u32, walk: &mut Walk) -> Result<u32, Reason> {
     let (mut total, mut offset) = (0, start);
     for _ in 0..JUMBO / QUOTE {
         if offset + QUOTE as u32 >= walk.ip.end {
             break;
         }
         packet.load(offset, QUOTE as u32, &mut walk.quote)?;
-        total += u64::from(packet::sum(&mut walk.quote));
+        total += u32::from(packet::sum(&mut walk.quote));
         offset += QUOTE as u32;
     }
-    Ok(total + u64::from(packet.sum(offset, walk.ip.end - offset, &mut walk.quote)?))
+    Ok(total + u32::from(packet.sum(offset, walk.ip.end - offset, &mut walk.quote)?))
 }
 
 /// Has the interface receive the packet again as two fragments, of which the first fits the MTU.

@@ -220,7 +220,9 @@ fn obey(packet: &mut Packet, walk: &mut Walk, context: &mut Context, step: &Step
     }
     if step.flags & STEP_STATEFUL != 0 && (verdict == DONE || !equal(&leg.state.data, &context.state)) {
         copy_long(&mut leg.state.data, &context.state);
-        leg.state.done = if verdict == DONE { step.revision } else { 0 };
+        // SAFETY: a reference is valid. It is volatile, or LLVM 23 passes the field as a sixth argument, on the stack.
+        let revision = unsafe { ptr::read_volatile(&raw const step.revision) };
+        leg.state.done = if verdict == DONE { revision } else { 0 };
         state::store(leg);
     }
     if matches!(verdict, DROP | REPLY) {
