@@ -11,7 +11,6 @@ source "$here/lab/toolchain.sh"
 # shellcheck source=deploy/lab/prerequisites.sh
 source "$here/lab/prerequisites.sh"
 
-readonly BPF_LINKER=0.13.0
 readonly CARGO_DENY=0.22.3
 readonly NODE=26.15.1
 readonly CARGO_DEB=3.8.0
@@ -160,7 +159,7 @@ bpf_linker_fits() {
 
 install_bpf_linker() {
     local llvm
-    llvm=$(llvm_major)
+    llvm=$(llvm_major /usr/bin/rustc)
     case $llvm in
         21 | 22 | 23) ;;
         *) die "Debian's rustc is built with LLVM '${llvm:-?}'; bpf-linker $BPF_LINKER knows 21, 22 and 23" ;;

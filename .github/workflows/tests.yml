@@ -50,7 +50,7 @@ jobs:
         only:
           [membership, overlay, datapath, fabric-node, kernels, ansible, scenarios, console, soak, openapi, libvirt,
            runtimes, nics, guests, bgp, openstack, kubernetes, recovery, vlan, segment, fleet, sites, incus,
-           arm64, packages]
+           rustup, arm64, packages]
     steps:
       - run: apt-get update && apt-get install -y git ca-certificates bzip2 && git config --global safe.directory '*'
       - uses: actions/checkout@v4

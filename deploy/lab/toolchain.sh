@@ -1,9 +1,10 @@
 # shellcheck shell=bash
 # Selects the compilers and Node.js. rustup's Rust builds everything except the eBPF programs. On Debian 12, rustc-web
-# builds those: bpf-linker needs the development files of the compiler's LLVM, and Debian has them only for its own compiler.
+# builds those: bpf-linker must use the compiler's LLVM, and Debian has the development files only for its own compiler.
 
 readonly RUST_FLOOR=1.100
 readonly NODE_FLOOR=26
+readonly BPF_LINKER=0.13.0
 readonly NODE_CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/node
 readonly ARM64_CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/fabric/arm64
 
@@ -22,9 +23,23 @@ is_recent() {
         printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -C -V
 }
 
-# Major version of the LLVM that Debian's rustc was built with: bpf-linker must be built with the same.
+# llvm_major RUSTC: the major version of a compiler's LLVM. bpf-linker must be built with the same.
 llvm_major() {
-    /usr/bin/rustc -vV 2>/dev/null | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p'
+    "$1" -vV 2>/dev/null | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p'
+}
+
+# use_rustup_for_ebpf FOLDER: builds the eBPF programs with the current rustup toolchain. Installs a bpf-linker in the
+# folder that uses that toolchain's own LLVM library.
+use_rustup_for_ebpf() {
+    local sysroot linker llvm
+    use_toolchain
+    sysroot=$(rustc --print sysroot) && rustup component add rust-src || return
+    linker=$1/bpf-linker-$(rustc --version | cut -d ' ' -f 2)
+    llvm=$(compgen -G "$sysroot/lib/libLLVM.so.*") || return
+    RUSTFLAGS="-Clink-arg=$llvm -Clink-arg=-Wl,-rpath,$sysroot/lib" CARGO_TARGET_DIR=$linker/build \
+        cargo install bpf-linker --version "$BPF_LINKER" --locked --debug --root "$linker" \
+        --no-default-features --features "no-llvm-linking,llvm-$(llvm_major rustc)" || return
+    export PATH=$linker/bin:$PATH FABRIC_EBPF_TOOLCHAIN=${sysroot##*/}
 }
 
 # Sets up `cargo build --target aarch64-unknown-linux-gnu`, after `setup.sh --for arm64`.

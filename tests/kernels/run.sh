@@ -3,9 +3,11 @@
 #
 #   tests/kernels/run.sh [--all] [6.1] [6.12]
 #   tests/kernels/run.sh --arm64 [--package DEB] [6.1] [6.12] [16k]
+#   tests/kernels/run.sh --rustup [6.1] [6.12]
 #
 # By default one test runs on 6.1. With --all, many more run on both kernels.
 # --arm64 cross-builds, and runs that test and the packet tests: by default on 6.1, and on 6.12 with 16 KiB pages.
+# --rustup builds the eBPF programs with rustup's Rust instead of Debian's, and runs that test and the packet tests on 6.1.
 # --package runs daemons.sh with the programs of a Debian package instead.
 #
 # On each kernel: every program loads, within the verifier's limits with room to spare (`fabric-verify`); it does what packet
@@ -202,6 +204,11 @@ selection=(--workspace)
 all='' packets='' deb='' namespaces=("${NAMESPACES[@]}") default_series=(6.1)
 if [[ ${1:-} == --all ]]; then
     all=yes packets=yes namespaces+=("${MORE_NAMESPACES[@]}") default_series+=(6.12)
+    shift
+elif [[ ${1:-} == --rustup ]]; then
+    export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}/rustup
+    use_rustup_for_ebpf "$CARGO_TARGET_DIR" || fail "rustup's Rust cannot be set up for eBPF"
+    selection=(-p datapath) packets=yes
     shift
 elif [[ ${1:-} == --arm64 ]]; then
     "$root/deploy/setup.sh" --for arm64
