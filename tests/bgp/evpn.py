@@ -1,6 +1,7 @@
 """A domain with a network that uses EVPN, the machines and guests in it, and the base class of the EVPN tests."""
 
 import json
+import re
 import select
 import socket
 import unittest
@@ -225,7 +226,7 @@ def switch_neighbours(station):
 
 def shadow_devices(host):
     names = [link["ifname"] for link in json.loads(lab.run(host, "ip", "-j", "link"))]
-    return sorted(name for name in names if name.startswith(("fabeb", "fabev", "fabep")))
+    return sorted(name for name in names if re.fullmatch(r"fabe[bvp]\d+", name))
 
 
 def drops(host, reason):

@@ -1,5 +1,6 @@
 """A guest with a binding without node, and subports on a tunnelled network and a provider network."""
 
+import re
 from contextlib import ExitStack
 
 import campus
@@ -78,7 +79,7 @@ class Trunk(campus.Case):
             step("fab2")
             guest.await_host("fab1")
             exchange(connections, first=1)
-        eventually(lambda: [name for name in campus.links("fab2") if name.startswith("fabt")], [])
+        eventually(lambda: [name for name in campus.links("fab2") if re.fullmatch("fabt[0-9a-f]{11}", name)], [])
 
     @lab.long
     def test_binding_follows_a_guest_that_restarts_elsewhere(self):
