@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use membership::claim::ClaimError;
 use membership::id::Scope;
 use membership::service::{FactWrite, Membership, WriteError};
 use overlay::address::tunnel_claim_key;
@@ -95,7 +94,7 @@ impl TunnelAddresses {
             let key = tunnel_claim_key(address);
             let claim = match membership.claim(Scope::System, &key).await {
                 Ok(claim) => claim,
-                Err(error @ (ClaimError::Held { .. } | ClaimError::Key(_) | ClaimError::NoMajority { .. })) => {
+                Err(error) => {
                     tracing::debug!(%address, %error, "this tunnel address is not claimed yet");
                     continue;
                 }

@@ -233,6 +233,11 @@ pub enum ClaimError {
         /// The anchors that were asked.
         anchors: Anchors,
     },
+    /// Enough anchors answered, but under another anchor list than this node's.
+    #[error(
+        "the anchors use another anchor list than this node; if this lasts, compare `fabricctl anchor list` on them"
+    )]
+    ListChanged,
 }
 
 fn format_anchors(anchors: &Anchors) -> String {

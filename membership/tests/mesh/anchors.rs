@@ -188,6 +188,63 @@ fn anchor_that_has_just_crashed_does_not_count_towards_the_next_quorum() {
     assert_eq!(anchors(&a), sorted(&[&a, &b]));
 }
 
+/// Only the departing anchor sees the votes, and the remaining one has no quorum under the old list.
+#[test]
+fn anchor_that_stops_right_after_stepping_down_leaves_a_working_list() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for leaves_cluster in [false, true] {
+        let (one, a) = runtime.block_on(Host::start_first("one"));
+        // Its tasks run only inside `block_on`.
+        let departing = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        let _two = departing.block_on(async {
+            let (two, b) = second_anchor(&a).await;
+            match leaves_cluster {
+                true => b.leave().await.unwrap(),
+                false => drop(b.drop_anchor("two").await.unwrap()),
+            }
+            (two, b)
+        });
+        runtime.block_on(async {
+            a.shutdown().await;
+            let a = crate::certificates::restart(&one).await;
+            assert_eq!(anchors(&a), [a.id()], "leaves the cluster: {leaves_cluster}");
+            assert_claim(&a, "10.0.0.2").await;
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_anchor_passes_on_a_demotion_that_the_others_lack() {
+    let (one, a) = Host::start_first("one").await;
+    let (_two, b) = second_anchor(&a).await;
+    a.shutdown().await;
+    let before = tempfile::tempdir().unwrap();
+    crate::restoring::copy(&one.config.data, before.path());
+    let a = crate::certificates::restart(&one).await;
+    assert_claim(&a, "10.0.0.2").await;
+    b.drop_anchor("two").await.unwrap();
+    a.shutdown().await;
+    crate::restoring::copy(before.path(), &one.config.data);
+
+    let a = crate::certificates::restart(&one).await;
+    until("a learns of the demotion", || anchors(&a) == [a.id()]).await;
+    assert_claim(&a, "10.0.0.3").await;
+    assert_claim(&b, "10.0.0.4").await;
+}
+
+/// Adds the anchor "two" to a cluster of one node.
+async fn second_anchor(first: &Membership) -> (Host, Membership) {
+    let (two, b) = Host::join("two", first).await;
+    wait_for_liveness(first, &[(&b, Liveness::Live)]).await;
+    first.add_anchor("two").await.unwrap();
+    until("b knows that it is an anchor", || anchors(&b).len() == 2).await;
+    assert_claim(&b, "10.0.0.1").await;
+    (two, b)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_quorum_blocks_joins_and_claims_but_not_writes() {
     let (hosts, [a, b, c]) = three_anchors().await;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{handover, reconfigure};
@@ -80,7 +81,7 @@ impl Maintenance {
         // the anchors reject its connections. If it turns out to still be an anchor, it fetches the key again.
         if !anchor || state.is_removed() {
             alarm_on_error(state, "authority-not-dropped", authority::delete_all_keys(state));
-            return;
+            return send_unpublished_changes(state, mesh, &anchors).await;
         }
         alarm_on_error(state, "decrees-not-said", publish_changes(state).await);
         if let Err(why) = authority::fetch(state, mesh).await {
@@ -247,4 +248,18 @@ async fn publish_changes(state: &Arc<State>) -> Result<(), String> {
     }
     let written = writing::facts(state, Scope::System, writes).await;
     written.map(|_| ()).map_err(|error| error.to_string())
+}
+
+/// Sends the anchors a change that none of them publishes. Only this node may know that it has stepped down.
+async fn send_unpublished_changes(state: &Arc<State>, mesh: &Mesh, anchors: &[NodeId]) {
+    let Some((key, _)) = state.roster().chain().changes().last().and_then(change_fact) else {
+        return;
+    };
+    let is_published = {
+        let core = state.core();
+        core.replica().facts_with_key(&Scope::System, &key).next().is_some()
+    };
+    if !is_published && state.is_initial_sync_done() {
+        join_all(anchors.iter().map(|node| reconfigure::send_changes(state, mesh, *node))).await;
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use rand::Rng as _;
 use tokio::time::Instant;
@@ -164,8 +164,8 @@ pub(crate) fn report_fork(state: &State, taken: MergeOutcome) {
     }
 }
 
-/// Verifies and applies committed configuration changes from any source.
-pub(crate) async fn learn(state: &State, changes: &[DecidedChange]) {
+/// Verifies and applies committed configuration changes from any source. Returns whether the configuration changed.
+pub(crate) async fn learn(state: &State, changes: &[DecidedChange]) -> bool {
     let taken = state.roster().learn(changes);
     report_fork(state, taken);
     if taken.changed {
@@ -173,12 +173,15 @@ pub(crate) async fn learn(state: &State, changes: &[DecidedChange]) {
         let _ended = state.commands.send(Command::RefreshMembers).await;
         state.members_changed();
     }
+    taken.changed
 }
 
-/// Answers a Paxos proposer. A promise or accept is synced to disk before this returns.
+/// Answers a Paxos proposer. A promise, accept or new change is synced to disk before this returns.
 pub(crate) async fn answer(state: &Arc<State>, from: NodeId, request: Asked) -> Result<Reply, String> {
     if let Asked::Learn(changes) = &request {
-        learn(state, changes).await;
+        if learn(state, changes).await {
+            persist(state).await.map_err(|error| error.to_string())?;
+        }
         return Ok(Reply::Learned);
     }
     state.check_may_vote()?;
@@ -281,9 +284,7 @@ async fn propose_with_retries(
         match propose(state, mesh, &config, wanted, ballot(highest, own), offered_at).await {
             Outcome::Decided(decided) => {
                 let done = decided.decree.act.has_same_effect(&act);
-                learn(state, std::slice::from_ref(&decided)).await;
-                persist(state).await?;
-                notify_anchors(state, mesh, &config, &decided);
+                commit(state, mesh, &config, decided).await?;
                 if done {
                     return Ok(());
                 }
@@ -410,18 +411,34 @@ async fn ask(state: &Arc<State>, mesh: &Mesh, node: NodeId, request: &Asked) -> 
     rpc::ask(mesh, node, &Request::Decree(request.clone())).await
 }
 
-/// Sends a committed change to the anchors, including a newly added one. Any that miss it receive it as a fact.
-fn notify_anchors(state: &Arc<State>, mesh: &Mesh, before: &ClusterConfig, decided: &DecidedChange) {
+/// Applies a decided change, and sends it to the anchors, including a newly added one. Any that miss it receive it as a
+/// fact.
+async fn commit(
+    state: &Arc<State>,
+    mesh: &Mesh,
+    before: &ClusterConfig,
+    decided: DecidedChange,
+) -> Result<(), DiskError> {
     let mut nodes: Vec<NodeId> = before.anchors().iter().map(|anchor| anchor.node).collect();
     if let ConfigAction::AddAnchor(key) = &decided.decree.act {
         nodes.push(NodeId::of_key(key));
     }
-    let above = before.version().saturating_sub(8);
-    let steps = state.roster().chain().since(above);
-    for node in nodes.into_iter().filter(|node| *node != state.id()) {
-        let (state, mesh, steps) = (state.clone(), mesh.clone(), steps.clone());
-        tokio::spawn(async move { ask(&state, &mesh, node, &Asked::Learn(steps)).await.map(|_| ()) });
+    nodes.retain(|node| *node != state.id());
+    let mut steps = state.roster().chain().since(before.version().saturating_sub(8));
+    steps.push(decided.clone());
+    let notify_anchors = {
+        let (state, mesh, request) = (state.clone(), mesh.clone(), Asked::Learn(steps));
+        async move { drop(join_all(nodes.iter().map(|node| ask(&state, &mesh, *node, &request))).await) }
+    };
+    let after = before.apply(&decided.decree);
+    let steps_down = after.is_ok_and(|after| after.anchor(state.id()).is_none());
+    let notifying = tokio::spawn(notify_anchors);
+    // A former anchor publishes no changes, and a removed one loses its connections, so it must tell the others first.
+    if steps_down {
+        let _told = notifying.await;
     }
+    learn(state, &[decided]).await;
+    persist(state).await
 }
 
 /// Sends the configuration changes to a node. Returns whether it is connected and accepted the request.

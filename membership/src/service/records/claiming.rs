@@ -97,6 +97,9 @@ pub(crate) async fn claim(state: &Arc<State>, mesh: &Mesh, wanted: Wanted<'_>) -
             RETRY_TIMEOUT
         };
         if wallclock::monotonic() >= began + patience {
+            if changed {
+                return Err(ClaimError::ListChanged);
+            }
             return Err(ClaimError::NoMajority {
                 answered: answers.acknowledgements.len(),
                 anchors: cluster.anchors,
