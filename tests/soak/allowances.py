@@ -92,6 +92,7 @@ LOST_BACKEND = Cause("lost backend", {"dns", "http", "tftp"})
 CUT_TRANSFER = Cause("cut TFTP transfer", {"router_port"})
 UNREPORTED = Cause("unreported connection", {"reset"}, "reader: hangs")
 LOST_TCP = Cause("lost segments", RETRANSMISSIONS)
+ABSENT_GUEST = Cause("guest not yet booted", {"unknown_destination", "TcpExtTCPTimeouts"})
 BOOTING_HOST = Cause(
     "booting host", {"unknown_vni", "unknown_vtep", "no_program", "probe_unexpected", "no_translation"}
 )

@@ -33,6 +33,8 @@ AFTERMATH_SECONDS = 80
 # Linux has finished the address detection, MLD reports and router solicitations of a new interface by then.
 NEW_INTERFACE_SECONDS = 5
 NEW_INTERFACE_PACKETS = 20
+# Per tenant. Few connections to a guest are still open when its host boots.
+ABSENT_GUEST_PACKETS = 20
 container_serials = itertools.count(1)
 
 
@@ -229,6 +231,7 @@ class Events:
             self.recorder.log(f"  {host} has followed")
 
     async def power_on(self):
+        since = time.monotonic()
         self.recorder.allow(causes.BOOTING_HOST, [NO_DOMAIN])
         await aio.lab_sh("start", PREFERRED_NODE)
         await self.plug()
@@ -241,6 +244,8 @@ class Events:
                     del self.recorder.previous[guest]
                     self.allow_new_interface(guest)
                     await guest.boot()
+                    subjects = [*tenant.peers_of(guest), gone(tenant.name)]
+                    self.recorder.allow(causes.ABSENT_GUEST, subjects, since, time.monotonic(), ABSENT_GUEST_PACKETS)
             await tenant.await_backends()
         await self.await_active()
 
