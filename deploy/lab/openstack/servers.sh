@@ -32,8 +32,9 @@ stop_servers() {
     done
 }
 
+# Checks every thread: the sockets of a zombie process stay open until its last thread has ended.
 group_ended() {
-    ! pgrep --pgroup "$1" --runstates D,R,S,T >/dev/null
+    ! pgrep --lightweight --pgroup "$1" --runstates D,R,S,T >/dev/null
 }
 
 # await_server NAME COMMAND…: waits until the command succeeds.
