@@ -5,6 +5,8 @@
 measure_apply() {
     local host=/run/fabric-lab/$id/fab1 pid n=0
     say "measuring apply"
+    # The kernel takes seconds to remove the containers of the row cni, and the peak memory must be that of this row alone.
+    fresh_lab 3
     timed_apply tenth $((objects / 10))
     timed_apply all "$objects" &
     pid=$!

@@ -158,7 +158,7 @@ daemon_memory() {
     awk '$1 == "VmRSS:" { print $2 * 1024 }' "/proc/$pid/status"
 }
 
-# The least of a minute: the allocator gives back what is free when it comes to it.
+# The minimum over a minute, because the daemon returns free memory only periodically, also that of its start.
 settled_memory() {
     local least now try
     least=$(daemon_memory "$1")
@@ -176,7 +176,7 @@ measure_changes() {
     stop_servers
     unmake_ways
     lab up --hosts 3 >&2
-    memory=$(daemon_memory fab3)
+    memory=$(settled_memory fab3)
     make_large_domain "$1"
     changes_sample memory $((($(settled_memory fab3) - memory) / $1))
     say "allowing and denying $2 times"
