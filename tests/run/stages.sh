@@ -8,7 +8,7 @@ readonly -a LINTS=(format shellcheck ruff mypy structure dependencies advisories
 readonly -a LAB_STAGES=(console kernels ansible scenarios bgp/traffic vlan/traffic demo guide reference packages/image)
 readonly -a LONG_STAGES=(soak openapi libvirt runtimes nics guests bgp/{demo,soak} openstack/{demo,driver,nova,tempest,scenarios,ansible}
     kubernetes/{demo,cluster,reference,chart,hosts,migration,ansible} recovery/{ansible,soak} vlan/demo segment/{demo,soak}
-    fleet sites incus fuzz rustup arm64 packages/{debian13,rpm,source,arm64})
+    fleet sites incus fuzz rustup sdk arm64 packages/{debian13,rpm,source,arm64})
 # These build without the eBPF toolchain, and their tests need no root.
 readonly -a PURE_CRATES=(membership overlay datapath-common fabric-client fabricctl fabric-kube)
 
@@ -52,6 +52,7 @@ run_suite() (
 run_doc() { cargo test --workspace --locked --doc; }
 run_kernels() { tests/kernels/run.sh "${kernel_flags[@]}"; }
 run_rustup() { tests/kernels/run.sh --rustup; }
+run_sdk() { tests/sdk/run.sh; }
 run_arm64() { tests/kernels/run.sh --arm64; }
 run_packages_debian13() { tests/packages/debian13.sh; }
 run_packages_arm64() { tests/packages/arm64.sh; }

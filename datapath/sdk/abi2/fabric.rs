@@ -537,6 +537,11 @@ fn barrier(value: usize) -> usize {
 /// The compiler emits calls to these functions, and the BPF target does not link them.
 /// Volatile accesses keep it from turning their loops into such calls again.
 #[cfg(target_arch = "bpf")]
+#[allow(
+    unknown_lints,
+    invalid_runtime_symbol_definitions,
+    reason = "they return nothing, because the verifier of Linux 6.1 rejects returning a pointer to the stack"
+)]
 mod builtins {
     #[unsafe(no_mangle)]
     unsafe extern "C" fn memset(to: *mut u8, byte: i32, length: usize) {

@@ -68,9 +68,10 @@ pub(super) fn build(folder: &Path) -> Result<PathBuf, Problem> {
 
 fn compile(folder: &Path) -> io::Result<Vec<u8>> {
     let (program, arguments, object, needs) = if folder.join("Cargo.toml").exists() {
-        // Debug information names the config struct's members and the source lines.
+        // Debug information names the config struct's members and the source lines. Rust 1.100 rejects the memset,
+        // memcpy and memmove of older copies of the SDK by a lint that older compilers do not know.
         let arguments = "rustc --release -Zbuild-std=core --target bpfel-unknown-none --target-dir target --bin function \
-            -- -Cdebuginfo=2 -Clink-arg=--btf -Zremap-cwd-prefix=.";
+            -- -Cdebuginfo=2 -Clink-arg=--btf -Zremap-cwd-prefix=. -Aunknown_lints -Ainvalid_runtime_symbol_definitions";
         (
             "cargo",
             arguments,
