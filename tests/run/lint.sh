@@ -8,7 +8,8 @@ cannot_run() {
 
 run_format() {
     cargo fmt --all --check && cargo fmt --manifest-path datapath/ebpf/Cargo.toml --check &&
-        cargo fmt --manifest-path datapath/sdk/Cargo.toml --check
+        cargo fmt --manifest-path datapath/sdk/Cargo.toml --check &&
+        diff tests/sdk/builtins.rs <(rustfmt <tests/sdk/builtins.rs)
 }
 
 run_shellcheck() {
@@ -113,11 +114,13 @@ clippy_ebpf() {
         --target-dir "${CARGO_TARGET_DIR:-target}/ebpf-clippy" -- -D warnings
 }
 
-# The Rust SDK of ABI 2, in the project that `fabricctl function new` creates.
+# The Rust SDK of ABI 2, in the project that `fabricctl function new` creates, and with its test program.
 clippy_sdk() (
     project=$(mktemp -d) || return
     trap 'rm -rf "$project"' EXIT
-    cp datapath/sdk/abi2/{fabric.rs,template/main.rs} "$project"
-    clippy-driver --edition 2024 --crate-type lib --emit metadata --out-dir "$project" -D warnings \
-        -D clippy::undocumented_unsafe_blocks "$project/main.rs"
+    cp datapath/sdk/abi2/{fabric.rs,template/main.rs} tests/sdk/builtins.rs "$project"
+    for program in main builtins; do
+        clippy-driver --edition 2024 --crate-type lib --emit metadata --out-dir "$project" -D warnings \
+            -D clippy::undocumented_unsafe_blocks "$project/$program.rs" || return
+    done
 )
