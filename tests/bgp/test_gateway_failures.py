@@ -227,17 +227,13 @@ class Failures(Survival):
             self.assert_spread("balancer", links("fab1"))
 
 
-@lab.long
-class NewPortBlocks(Survival):
-    """A node drops replies to a block that it does not know. Each test exhausts the first block of one family."""
-
-    site_options = dict(name="gw-blocks", mode="nat")
+class PortBlocks(Survival):
+    """A node drops replies to a block that it does not know. A burst exhausts the first block of one family."""
 
     def open_flows(self, path):
         return [self.enterContext(path.connect(socket.SOCK_DGRAM)) for _ in range(BURST)]
 
-    def test_node_stops(self):
-        path = self.site.paths("snat")[0]
+    def burst_while_fab1_stops(self, path):
         flows = self.open_flows(path)
         self.addCleanup(lab.lab_sh, "start", "fab1")
         pid = int((lab.STATE / "fab1" / "pid").read_text().split()[0])
@@ -246,6 +242,36 @@ class NewPortBlocks(Survival):
         os.kill(pid, signal.SIGTERM)
         for flow in flows:
             exchange_datagrams(self.site.servers, path, flow)
+
+
+@lab.long
+class RollingRestart(PortBlocks):
+    """A restarted node is a last resort for a while. If the other node stops then, the router uses both."""
+
+    site_options = dict(name="gw-rolling", mode="nat")
+
+    def restart_fab2(self):
+        lab.lab_sh("stop", "fab2")
+        lab.lab_sh("start", "fab2")
+
+    def test_next_node_stops_at_once(self):
+        self.restart_fab2()
+        # Allocation needs a quorum.
+        eventually(lambda: peer_state("fab2", "fab3"), "live")
+        self.burst_while_fab1_stops(self.site.paths("snat")[0])
+
+    def test_healthy_node_is_no_last_resort(self):
+        self.restart_fab2()
+        lab.fabricctl("status --wait", "fab2")
+        self.assertEqual([node["standby"] for node in self.site.status("fab2")["bgp"]], [[], []])
+
+
+@lab.long
+class NewPortBlocks(PortBlocks):
+    site_options = dict(name="gw-blocks", mode="nat")
+
+    def test_node_stops(self):
+        self.burst_while_fab1_stops(self.site.paths("snat")[0])
 
     def test_host_restarts(self):
         path = self.site.paths("snat")[1]

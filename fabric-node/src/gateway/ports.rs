@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::blocks::Demand;
+use super::routing::bgp_reports;
 use super::user::{Claims, User, place};
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
@@ -30,6 +31,8 @@ pub(super) const REST: Duration = Duration::from_secs(2);
 /// The time that routers need to avoid a node whose daemon has stopped. It is shorter than TCP's first retransmission
 /// timeout.
 const ROUTE_WITHDRAWAL: Duration = Duration::from_millis(700);
+/// How long to wait for a stopped node to return, or for another to take over. One that has just restarted needs 2 s.
+const TAKEOVER_MAX: Duration = Duration::from_secs(4);
 /// How long a detached endpoint keeps its blocks.
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -192,23 +195,55 @@ impl<'a> DomainPorts<'a> {
         }
         let marks = self.publish(domain, staged).await?;
         let active = rpc::confirm(&self.local.context, &marks, &nodes, Instant::now() + REST);
-        let (active, is_routable) = tokio::join!(active, self.confirm_bgp_nodes(&marks, bgp_nodes));
+        let (active, is_routable) = tokio::join!(active, self.confirm_bgp_nodes(domain, &marks, bgp_nodes));
         Ok(active.hosts.len() == nodes.len() && is_routable)
     }
 
-    /// Whether each node has applied the writes, or has been out of reach for so long that the routers avoid it.
-    async fn confirm_bgp_nodes(&self, marks: &[Mark], mut nodes: BTreeSet<NodeId>) -> bool {
+    /// Whether each node has applied the writes, or is unreachable and the routers have had time to prefer another.
+    async fn confirm_bgp_nodes(&self, domain: &DomainName, marks: &[Mark], mut nodes: BTreeSet<NodeId>) -> bool {
         let (members, started) = (self.local.membership.members(), Instant::now());
         for member in members.iter().filter(|member| member.liveness == Liveness::Dead) {
             nodes.remove(&member.id);
         }
-        loop {
-            let confirmed = rpc::confirm(&self.local.context, marks, &nodes, started + REST).await;
-            if confirmed.unreachable.is_empty() || started.elapsed() >= ROUTE_WITHDRAWAL {
+        let mut ready_since = started;
+        while started.elapsed() < TAKEOVER_MAX {
+            let confirmed = rpc::confirm(&self.local.context, marks, &nodes, Instant::now() + REST).await;
+            if confirmed.unreachable.is_empty() || !confirmed.pending.is_empty() {
                 return confirmed.pending.is_empty();
             }
+            let is_ready = self.has_ready_nodes(domain).await;
+            if is_ready && ready_since.elapsed() >= ROUTE_WITHDRAWAL {
+                return true;
+            }
             sleep(GATEWAY_INTERVAL).await;
+            if !is_ready {
+                ready_since = Instant::now();
+            }
         }
+        false
+    }
+
+    /// Whether each of the domain's gateways with BGP has a node that is more than a last resort. Otherwise the routers also
+    /// use the nodes whose daemon has stopped.
+    async fn has_ready_nodes(&self, domain: &DomainName) -> bool {
+        let (context, here) = (&self.local.context, self.local.membership.id());
+        let host = |node: &Location| match node {
+            Location::Host(host) => Some(*host),
+            Location::Here => Some(here),
+            Location::External(_) | Location::Unknown => None,
+        };
+        let gateways: Vec<BTreeSet<_>> = {
+            let content = context.reconcile.directory.read();
+            let with_bgp = content.gateways(domain).filter(|it| it.spec.bgp.is_some());
+            with_bgp
+                .map(|it| it.nodes.iter().flatten().filter_map(host).collect())
+                .collect()
+        };
+        let mut ready = bgp_reports(context, gateways.iter().flatten().copied().collect(), None).await;
+        ready.retain(|_, report| report.announced.values().any(|is_ready| *is_ready));
+        gateways
+            .iter()
+            .all(|nodes| nodes.is_empty() || nodes.iter().any(|node| ready.contains_key(node)))
     }
 
     /// The other hosts that the routers may choose for the domain's gateways with BGP.

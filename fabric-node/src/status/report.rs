@@ -51,6 +51,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
         datapath.fullest_quota.as_ref().and_then(conntrack_pressure),
     );
     let unknown = membership.read(UnknownRecords::scan);
+    let bgp_settling = sources.reconcile.gateways.read().bgp.is_settling;
     Status {
         node: node_status(sources),
         cluster: ClusterStatus {
@@ -89,6 +90,7 @@ pub(crate) fn status(sources: &StatusSources, datapath: datapath::Status, audits
             .map(|(name, count)| (name.to_owned(), count))
             .collect(),
         encryption: encryption.status(),
+        bgp_settling,
     }
 }
 

@@ -112,6 +112,7 @@ impl Backend for MockBackend {
             }],
             counters: [(text("links_up"), 2)].into(),
             encryption: None,
+            bgp_settling: false,
         })
     }
 

@@ -74,6 +74,8 @@ pub struct BgpStatus {
     pub programmed: BTreeMap<Address, BgpNode>,
     /// This host's prefixes, each with whether it is ready for it, and not only the last resort.
     pub announced: BTreeMap<IpNet, bool>,
+    /// Some of them are a last resort only because they are new, as after a restart.
+    pub is_settling: bool,
     pub learned: Arc<LearnedRoutes>,
     /// What else is wrong with this host as a gateway node.
     pub problem: Option<String>,
@@ -188,6 +190,7 @@ impl GatewayMonitor {
             programmed: nodes,
             has_default,
             announced,
+            is_settling: bgp.added.values().any(|added| round < added + SETTLING_ROUNDS),
             learned,
             problem: exported.err().map(|it| it.with_causes()).or(isolation),
         })

@@ -60,6 +60,10 @@ pub struct Status {
     /// Encryption on this node; absent unless it uses encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionStatus>,
+    /// Whether this gateway node still announces BGP prefixes as a last resort, as it does for two seconds after it has
+    /// started or got a new prefix; absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bgp_settling: bool,
 }
 
 /// The responding node.

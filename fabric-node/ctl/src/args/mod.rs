@@ -83,7 +83,8 @@ pub enum Command {
         after_help = "Examples:\n  fabricctl status\n  fabricctl status -o json | jq .alarms\n  fabricctl status --wait --timeout 2m
 
 A node is healthy when every domain is programmed, its tunnel self-test reports no problem, it reaches at least one peer (if
-it has any), and no alarm says that it cannot forward or accept changes."
+it has any), and no alarm says that it cannot forward or accept changes. After a restart, a gateway node with BGP also waits
+the two seconds in which it announces its prefixes as a last resort."
     )]
     Status {
         /// List every node with its version, last contact, endpoints, certificate and alarms

@@ -52,6 +52,9 @@ fn healthy(status: Status) -> Result<Status, Problem> {
     let pending = status.domains.iter().filter(|domain| !domain.programmed);
     reasons.extend(pending.map(|domain| format!("domain {} is not programmed", domain.name)));
     reasons.extend(status.datapath.self_test.problems.iter().cloned());
+    if status.bgp_settling {
+        reasons.push("its BGP prefixes are still announced as a last resort".to_owned());
+    }
     // A node that has just joined may know the anchors before it knows any peer.
     let has_peers =
         status.peers.suspect + status.peers.dead > 0 || status.cluster.anchors.iter().any(|id| *id != status.node.id);
