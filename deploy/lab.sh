@@ -96,7 +96,7 @@ build() {
     fi
     "$repo/deploy/setup.sh" >&2
     use_toolchain
-    say "building fabric-node and fabricctl (the first time some twelve minutes on two cores)"
+    say "building fabric-node and fabricctl (the first time about 15 minutes on two cores)"
     quietly "$(state)/build.log" cargo_release -p fabric-node --bin fabric-node --bin fabricctl || die "the build failed"
     printf '%s/release\n' "$target"
 }
