@@ -211,12 +211,16 @@ fn renumber(lab: &Lab) -> Result<()> {
     fs::write(&path, fs::read_to_string(&path)?.replace("198.18.1.1", "0.0.0.0"))?;
     lab.sh(&["stop", "fab1"])?;
     lab.sh(&["start", "fab1"])?;
-    ip(
-        lab,
-        "fab1",
-        "address flush dev eth0; address add 198.18.1.7/24 dev eth0; route add default via 198.18.1.254",
-    )?;
+    replace_address(lab, "198.18.1.7")?;
     forwards(lab)
+}
+
+/// Gives fab1 another address. The router must forget the old one, or tunnels would still work with it for a while.
+fn replace_address(lab: &Lab, address: &str) -> Result<()> {
+    let commands =
+        format!("address flush dev eth0; address add {address}/24 dev eth0; route add default via 198.18.1.254");
+    ip(lab, "fab1", &commands)?;
+    ip(lab, "underlay", "neighbour flush dev fab1")
 }
 
 /// fab2 is behind 1:1 NAT, and then behind NAT that changes its ports and admits only replies.
@@ -229,11 +233,7 @@ fn encrypted(lab: &Lab) -> Result<()> {
     )?;
     lab.ctl("fab1", &["encryption", "status", "--wait"])?;
     forwards(lab)?;
-    ip(
-        lab,
-        "fab1",
-        "address flush dev eth0; address add 198.18.1.8/24 dev eth0; route add default via 198.18.1.254",
-    )?;
+    replace_address(lab, "198.18.1.8")?;
     forwards(lab)?;
     output(&lab.netns("underlay"), &format!("nft {MASQUERADE}"))?;
     forwards(lab)?;
