@@ -172,7 +172,8 @@ pub const TRANSLATION_SNAT: u32 = 8;
 pub const TRANSLATION_FLOATING: u32 = 16;
 /// The TCP connection has lost its backend or external address, and is reset at its next segment.
 pub const TRANSLATION_DEAD: u32 = 32;
-/// The UDP flow has a newer translation. This entry still translates replies for [`ORPHAN_TIME`].
+/// The UDP flow has a newer translation. This entry still translates replies for [`ORPHAN_TIME`]. A forward entry of mode
+/// `host` has it while its connection moves to another conntrack zone.
 pub const TRANSLATION_ORPHAN: u32 = 64;
 /// A TFTP transfer, which has the translation of its request with another server port.
 pub const TRANSLATION_TFTP: u32 = 128;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use aya::Pod;
-use datapath_common::nat::Translation;
+use datapath_common::nat::{TRANSLATION_ORPHAN, TRANSLATION_REPLY, Translation};
 use datapath_common::{ConnectionKey, ZONE_SHIFT};
 use ipnet::IpNet;
 use overlay::forwarding::{Forwarding, Segment};
@@ -15,6 +15,7 @@ use super::migration::covers;
 use crate::bpf::maps::Handles;
 use crate::error::Error;
 use crate::monitor::nat_gc::{workload_of, zone_of};
+use crate::sys::clock::seconds;
 use crate::sys::map_handle::MapHandle;
 use crate::table::registry::Tables;
 
@@ -69,13 +70,21 @@ impl ZoneChange {
             self.copy(map, found, phase)?;
         }
         for map in [&maps.translations, &maps.nat_half_open, &maps.nat_crowded] {
-            let found = map.read_matching(|key, entry| {
+            let mut found = map.read_matching(|key, entry| {
                 (entry.domain, zone_of(key, entry)) == (self.domain, self.from)
                     && covers(&self.prefixes, workload_of(key, entry))
             })?;
-            let moved = found.into_iter().map(|(key, entry)| {
-                let opposite = self.key(entry.opposite);
-                (key, Translation { opposite, ..entry })
+            // A reply entry of mode `host` changes in place, so the copy that it will point to must be written first.
+            found.sort_by_key(|(key, _)| key.domain == 0);
+            if phase == Phase::BeforeSwitch {
+                detach_from_replies(map, &found)?;
+            }
+            let moved = found.into_iter().map(|(key, mut entry)| {
+                entry.opposite = self.key(entry.opposite);
+                if entry.flags & TRANSLATION_REPLY == 0 {
+                    entry.flags &= !TRANSLATION_ORPHAN;
+                }
+                (key, entry)
             });
             self.copy(map, moved.collect(), phase)?;
         }
@@ -111,4 +120,25 @@ impl ZoneChange {
             ..old
         }
     }
+}
+
+/// In mode `host`, the original and the copy share one reply entry, which will point to the copy. The datapath would then take
+/// the original for stale and reset its connection, so it is marked as valid by itself until the switch.
+fn detach_from_replies(
+    map: &MapHandle<ConnectionKey, Translation>,
+    entries: &[(ConnectionKey, Translation)],
+) -> Result<(), Error> {
+    let (shared, created) = (entries.iter().filter(|(_, it)| it.opposite.domain == 0), seconds());
+    let orphans = shared.map(|&(key, entry)| {
+        let flags = entry.flags | TRANSLATION_ORPHAN;
+        (
+            key,
+            Translation {
+                flags,
+                created,
+                ..entry
+            },
+        )
+    });
+    map.put(&Vec::from_iter(orphans)).map_err(|stopped| stopped.error)
 }

@@ -1,8 +1,9 @@
 //! Two routers of one domain with the same subnets, and guests with the same addresses on the same hosts.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::lab::mac_text;
 use fabric_tests::netns::output;
@@ -11,8 +12,8 @@ use fabric_tests::scenario::{Step, step};
 use fabric_tests::tenant::{Nic, Object, lan, object};
 use fabric_tests::vm::Vm;
 
-use super::connections::Connections;
-use super::site::{NICS, SERVICE, Site};
+use super::connections::{Connections, during};
+use super::site::{NICS, SELECTOR, SERVICE, Site};
 use super::web::{PORT, Server, bind, query};
 use super::world::{Dual, HOSTS, NEXT_HOP, REMOTE, World, compute_checksums, external, items, unlimit_icmp};
 
@@ -154,20 +155,29 @@ fn apart(world: &World) -> Result<()> {
     site.ctl("fab1", "delete gateway out --cascade").map(drop)
 }
 
+/// The exchanges have no pause, because connections are in both zones for only a few milliseconds.
+fn survive_move(open: &Connections, action: impl FnOnce() -> Result<()>) -> Result<()> {
+    during(Duration::ZERO, || open.exchange().map(drop), action)
+}
+
 fn zone_changes(world: &World) -> Result<()> {
     let site = Site::start(world, "zones", "vxlan", &HOSTS)?;
     let older = |subnet| object("Network", "older", &format!("subnets: [{subnet}]"));
-    let newer = object("Network", "newer", "subnets: [10.7.0.0/24]");
+    let newer = |subnet| object("Network", "newer", &format!("subnets: [{subnet}]"));
     let joined = object("Router", "core", "networks: [lan, back, newer]");
     site.tenant.apply(&[older("10.7.0.0/24"), site.gateway("mode: nat")])?;
+    site.tenant.apply(&[site.balancer(SELECTOR, "")])?;
     site.float(&site.vms[1])?;
     let mut open = Connections::default();
-    open.over(&site.outbound(&site.vms[0], site.snat()), 4)?;
+    open.over(&site.outbound(&site.vms[0], site.snat()), 100)?;
     open.over(&site.outbound(&site.vms[2], site.snat()), 4)?;
     open.over(&site.outbound(&site.vms[1], site.floating()), 4)?;
     open.over(&site.inbound(&site.vms[1], site.floating()), 4)?;
-    open.survive(|| site.tenant.apply(&[newer, joined]))?;
-    open.survive(|| site.tenant.apply(&[older("10.8.0.0/24")]))?;
+    open.open(&site.vms[0].netns, SERVICE.addresses(), PORT, 100)?;
+    open.open(site.inbound(&site.vms[1], site.public()).from, site.public(), PORT, 100)?;
+    survive_move(&open, || site.tenant.apply(&[newer("10.7.0.0/24"), joined])).context("out of zone 0")?;
+    survive_move(&open, || site.tenant.apply(&[older("10.8.0.0/24")])).context("back to zone 0")?;
+    site.ctl("fab1", "delete loadbalancer web")?;
 
     // In mode `host`, all zones share the host's ports.
     let address = world.route("fab1")?;
@@ -175,6 +185,19 @@ fn zone_changes(world: &World) -> Result<()> {
     site.tenant.apply(&twin_objects())?;
     let gateways = ["core", "second"].map(|it| object("Gateway", it, &format!("router: {it}, mode: host")));
     site.tenant.apply(&gateways)?;
+    let mut open = Connections::default();
+    // With so many, some are not in the flow cache during a move.
+    open.over(&site.outbound(&site.vms[0], address), 400)?;
+    // These flows make each move take longer.
+    let socket = bind(&site.vms[0].netns, 5001)?;
+    (10_000..14_000).try_for_each(|port| socket.send_to(b"?", (REMOTE[0], port)).map(drop))?;
+    let renumber = |subnet| site.tenant.apply(&[newer(subnet)]);
+    for _ in 0..10 {
+        survive_move(&open, || {
+            ["10.8.0.0/24", "10.7.0.0/24"].into_iter().try_for_each(renumber)
+        })
+        .context("in mode host")?;
+    }
     let (twin, _server) = start_twin(&site, TWINS[0], "fab1")?;
     let replies = same_tuple([&site.vms[0], &twin], 5000, REMOTE[0])?;
     ensure!(
@@ -184,5 +207,5 @@ fn zone_changes(world: &World) -> Result<()> {
     site.outbound(&twin, address).check_connectivity()?;
     let mut open = Connections::default();
     open.over(&site.outbound(&twin, address), 4)?;
-    open.survive(|| site.ctl("fab1", "delete network lan --cascade").map(drop))
+    survive_move(&open, || site.ctl("fab1", "delete network lan --cascade").map(drop)).context("after a deletion")
 }

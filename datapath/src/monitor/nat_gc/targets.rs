@@ -60,6 +60,8 @@ pub(super) struct Targets {
     /// Only on a gateway node.
     remote_blocks: PortBlocks,
     pub(super) workloads: HashMap<ZonedAddress, Workload>,
+    /// The conntrack zones of each router's networks, by the router's MAC address.
+    zones: HashMap<[u8; 6], HashSet<u32>>,
     stations: HashSet<StationKey>,
     external_backends: HashSet<Address>,
 }
@@ -89,6 +91,9 @@ impl Targets {
             remote: remote_addresses(local),
             ..Self::default()
         };
+        for (network, (_, router)) in &local.segments {
+            targets.zones.entry(*router).or_default().insert(local.zone(network));
+        }
         for (name, member) in local
             .edge
             .members
@@ -184,7 +189,14 @@ impl Targets {
     pub(super) fn serve(&self, tuple: &ConnectionKey, backend: Address) -> bool {
         let mut services = (0..).map_while(|shard| self.service(tuple, shard));
         services.any(|service| match tuple.ip_protocol() {
-            TCP => self.exists((tuple.zone(), backend)),
+            // While a router's connections move to another zone, they are also in a zone that this snapshot does not have.
+            TCP => {
+                let zones = self.zones.get(&service.router_mac).into_iter().flatten().copied();
+                [tuple.zone()]
+                    .into_iter()
+                    .chain(zones)
+                    .any(|zone| self.exists((zone, backend)))
+            }
             _ => self
                 .pools
                 .get(&service.pool)
@@ -245,4 +257,41 @@ fn remote_addresses(local: &LocalEdge) -> HashSet<ZonedAddress> {
         .filter(|it| !own.contains(it) && !local.is_behind_next_hop(it.1))
         .map(|(zone, it)| (zone, address(it)))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use datapath_common::ZONE_SHIFT;
+
+    use super::*;
+
+    #[test]
+    fn connection_keeps_its_backend_while_its_zone_changes() {
+        let (router_mac, backend, zone) = ([2, 0, 0, 0, 0, 1], [9; 16], 7 << ZONE_SHIFT);
+        let workload = Workload {
+            endpoint: None,
+            mac: [2; 6],
+            router_mac,
+            has_floating: false,
+        };
+        let mut targets = Targets::default();
+        let key = NatKey {
+            number: TCP << 16,
+            ..NatKey::ZERO
+        };
+        let service = Service {
+            router_mac,
+            ..Service::ZERO
+        };
+        targets.tables.services.insert(key, service);
+        targets.workloads.insert((zone, backend), workload);
+        let in_zone_0 = ConnectionKey {
+            protocol: TCP,
+            ..ConnectionKey::ZERO
+        };
+        targets.zones.insert(router_mac, [zone].into_iter().collect());
+        assert!(targets.serve(&in_zone_0, backend));
+        targets.zones.insert(router_mac, [0].into_iter().collect());
+        assert!(!targets.serve(&in_zone_0, backend), "the address is another router's");
+    }
 }
