@@ -60,6 +60,9 @@ class Soak:
         bulk_paths = [path for tenant in self.nat_tenants if self.has_bulk for path in tenant.bulk_paths()]
         holders = await bulk.open_all(bulk_paths) if bulk_paths else {}
         await self.recorder.sample()
+        # Before the steady load, because a connection that opens during a move may be reset.
+        for _ in range(2):
+            await self.run_event("move_zones", self.move_zones, 0)
         started = time.monotonic()
         async with asyncio.TaskGroup() as group:
             generators = [group.create_task(generator) for generator in self.load.generators()]
@@ -96,6 +99,13 @@ class Soak:
 
     async def look_up_names(self):
         await aio.concurrently(tenant.look_up_outside(tenant.client) for tenant in self.nat_tenants)
+
+    async def move_zones(self):
+        """Moves every tenant's connections to another conntrack zone."""
+        for tenant in self.tenants:
+            tenant.has_own_zone = not tenant.has_own_zone
+            await tenant.apply()
+        await self.connections.verify(lambda _: True)
 
     async def lock_down(self):
         for tenant in self.learners:

@@ -56,7 +56,7 @@ class Tenant:
         self.outside = Machine(f"{name}-outside", outside.remote(10 + index))
         self.guests = []
         self.client = self.add_guest("client", outside.MASQUERADING_HOST)
-        self.policy_revision = 0
+        self.policy_revision, self.has_own_zone = 0, index % 2 == 1
         # If it learns, a proposal takes the place of `load_policies`.
         self.learns, self.default_policy = False, "deny"
 
@@ -86,16 +86,16 @@ class Tenant:
         await aio.fabricctl(API_HOST, "apply --wait -f -", "\n---\n".join(map(json.dumps, [domain, *objects])))
 
     def objects(self):
-        if self.index % 2:
-            # An older network with the same subnet puts this tenant's traffic into a conntrack zone of its own.
-            yield "Network", "annex", dict(subnets=[f"{inner(FRONT, 0)[0]}/24"])
+        # An older network with the same subnet puts this tenant's traffic into a conntrack zone of its own.
+        yield "Network", "annex", dict(subnets=["10.250.0.0/24"])
+        yield "Network", "wing", dict(subnets=["10.250.0.0/24" if self.has_own_zone else "10.251.0.0/24"])
         for subnet, name in NETWORKS.items():
             ipv4, ipv6 = inner(subnet, 0)
             services = dict(dhcp=True, metadata=dict(address=METADATA_ADDRESS), interceptDns=self.index == 2)
             if subnet == FRONT:
                 services["dns"] = dict(enabled=True, forwarders=[outside.FORWARDER])
             yield "Network", name, dict(subnets=[f"{ipv4}/24", f"{ipv6}/64"], **services)
-        yield "Router", "core", dict(networks=list(NETWORKS.values()))
+        yield "Router", "core", dict(networks=[*NETWORKS.values(), "wing"])
         yield "Gateway", "out", self.gateway()
         for guest in self.guests:
             spec = dict(network=NETWORKS[guest.subnet], mac=guest.mac, addresses=guest.addresses)

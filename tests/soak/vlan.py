@@ -29,7 +29,7 @@ class VlanTenant(Tenant):
         provider = dict(name="physnet1", vlan=PROVIDER_VLAN, labels=labels("client"))
         changes = {
             NETWORKS[BACK]: dict(provider=provider),
-            "core": dict(networks=[NETWORKS[FRONT]]),
+            "core": dict(networks=[NETWORKS[FRONT], "wing"]),
             self.subport.endpoint: dict(trunk=dict(parent=self.client.endpoint, vlan=TRUNK_VLAN)),
         }
         return [(kind, name, spec | changes.get(name, {})) for kind, name, spec in super().objects()]

@@ -44,6 +44,20 @@ pub(super) async fn update(
     change: Option<&Change>,
     read_at: Instant,
 ) -> Result<Applied, Error> {
+    loop {
+        if let Some(applied) = advance(datapath, wanted, change, read_at).await? {
+            return Ok(applied);
+        }
+    }
+}
+
+/// Returns `None` if it has only reached a [`zones::intermediate`] state.
+async fn advance(
+    datapath: &Mutex<impl Access>,
+    wanted: &Forwarding,
+    change: Option<&Change>,
+    read_at: Instant,
+) -> Result<Option<Applied>, Error> {
     let mut update = Update {
         turns: Turns::new(datapath),
         read_at,
@@ -55,6 +69,15 @@ pub(super) async fn update(
     // They are restored only on success, so a failure forces a full update.
     let saved = update.turns.current().await.local_stations.remove(&wanted.domain);
     let mut local = local.or(saved).ok_or_else(|| needs_whole(wanted))?;
+    let intermediate = zones::intermediate(
+        ids.domain,
+        update.turns.current().await.state.installed.tables(),
+        wanted,
+    );
+    if intermediate.is_some() && change.is_some() {
+        return Err(needs_whole(wanted));
+    }
+    let wanted = intermediate.as_ref().unwrap_or(wanted);
     let mut ports = DomainPorts::new(wanted, &ids);
     ports
         .set_up(&mut update.turns, change.is_none_or(requests_check))
@@ -97,7 +120,9 @@ pub(super) async fn update(
         operations: update.operations,
         ports: ports.states,
     };
-    update.deferred.map_or(Ok(applied), Err)
+    update
+        .deferred
+        .map_or(Ok(intermediate.is_none().then_some(applied)), Err)
 }
 
 impl<D: Access> Update<'_, D> {

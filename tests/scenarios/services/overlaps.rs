@@ -23,7 +23,10 @@ pub(super) fn steps() -> Vec<Step<World>> {
 }
 
 pub(super) fn zone_steps() -> Vec<Step<World>> {
-    vec![step("connections_survive_changes_of_the_conntrack_zone", zone_changes)]
+    vec![
+        step("connections_survive_changes_of_the_conntrack_zone", zone_changes),
+        step("connections_survive_an_exchange_of_conntrack_zones", zone_exchange),
+    ]
 }
 
 /// They have the addresses of the guests `one` and `three`.
@@ -208,4 +211,26 @@ fn zone_changes(world: &World) -> Result<()> {
     let mut open = Connections::default();
     open.over(&site.outbound(&twin, address), 4)?;
     survive_move(&open, || site.ctl("fab1", "delete network lan --cascade").map(drop)).context("after a deletion")
+}
+
+/// A further subnet makes the older of two overlapping networks the newer one, so they trade places in zone 0.
+fn zone_exchange(world: &World) -> Result<()> {
+    let site = Site::start(world, "exchange", "vxlan", &HOSTS)?;
+    let snat = external(246);
+    site.tenant.apply(&[site.gateway("mode: nat")])?;
+    site.tenant.apply(&twin_objects())?;
+    site.tenant.apply(&[twin_gateway(snat, external(247))])?;
+    let (twin, _server) = start_twin(&site, TWINS[0], "fab1")?;
+    let mut open = Connections::default();
+    open.over(&site.outbound(&site.vms[0], site.snat()), 20)?;
+    open.over(&site.outbound(&twin, snat), 20)?;
+    for (network, added) in [("lan", "fd08::/64"), ("twin", "fd09::/64")] {
+        let wider = object(
+            "Network",
+            network,
+            &format!("subnets: [10.1.0.0/24, 'fd01::/64', '{added}']"),
+        );
+        survive_move(&open, || site.tenant.apply(&[wider])).context(network)?;
+    }
+    Ok(())
 }
