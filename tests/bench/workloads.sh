@@ -20,7 +20,7 @@ readonly WORKLOAD_GOALS=(
     'apply_other_ms <= 100 slowest apply to another domain meanwhile, ms'
 )
 readonly WORKLOAD_ROWS=(migration failover dhcp dns cni apply)
-# Queries per second of one client, below the limit of 5,000 per endpoint.
+# Queries per second of one client, below the limit of 5,000 per endpoint. A client that catches up may still exceed it.
 readonly DNS_CLIENT_RATE=4500
 
 workloads_usage() {
