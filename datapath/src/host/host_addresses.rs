@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use datapath_common::nat::NatKey;
-use datapath_common::{PORT_TRANSPARENT, StationKey};
+use datapath_common::{PORT_TRANSPARENT, Segment, StationKey};
 
 use super::datapath::Datapath;
 use crate::diff::edge::diff;
 use crate::error::Error;
-use crate::table::registry::Tables;
+use crate::table::registry::{Entry, Operation, Tables};
 use crate::table::tables::address;
 
 /// Half of the map, because new entries are written before old ones are removed.
@@ -37,10 +37,13 @@ impl Datapath {
             }
             let own = self.netlink.addresses().await?.into_iter().map(|own| own.ip);
             let own = own.filter(|own| !matches!(own, IpAddr::V6(own) if own.is_unicast_link_local()));
-            let keys = std::iter::once([0; 16]).chain(own.map(address)).take(ADDRESSES_MAX);
-            wanted
-                .host_addresses
-                .extend(keys.map(|address| (key(address), station)));
+            // While its routes change, the router has two IDs.
+            let routed = all.segments.values().filter(|it| is_same_router(it, segment));
+            let routers = BTreeSet::from_iter(routed.map(|it| it.router));
+            for address in std::iter::once([0; 16]).chain(own.map(address)).take(ADDRESSES_MAX) {
+                let keys = routers.iter().map(|&number| NatKey { number, ..key(address) });
+                wanted.host_addresses.extend(keys.map(|key| (key, station)));
+            }
         }
         let installed = Tables {
             host_addresses: all.host_addresses.clone(),
@@ -50,4 +53,29 @@ impl Datapath {
         let operations = diff(&installed, &wanted, BTreeSet::from_iter(keys.map(|key| key.domain)));
         self.state.apply(&operations).map(|()| operations.len())
     }
+
+    /// Adds the addresses under the ID that `operations` give the host port's router when its routes change. Without them,
+    /// replies to the host would go to the gateway, which resets their connections.
+    pub(super) fn prepare_host_addresses(&mut self, operations: &[Operation]) -> Result<(), Error> {
+        let all = self.state.installed.tables();
+        let station = all.host_addresses.values().next();
+        let Some(old) = station.and_then(|it| all.segments.get(&it.vni)) else {
+            return Ok(());
+        };
+        let Some(number) = operations.iter().find_map(|operation| match operation {
+            Operation::Put(Entry::Segment(_, new)) if is_same_router(old, new) && new.router != old.router => {
+                Some(new.router)
+            }
+            _ => None,
+        }) else {
+            return Ok(());
+        };
+        let current = all.host_addresses.iter().filter(|(key, _)| key.number == old.router);
+        let copies = current.map(|(key, station)| Entry::HostAddress(NatKey { number, ..*key }, *station));
+        self.state.apply(&Vec::from_iter(copies.map(Operation::Put)))
+    }
+}
+
+fn is_same_router(one: &Segment, other: &Segment) -> bool {
+    (one.domain, one.router_mac) == (other.domain, other.router_mac)
 }

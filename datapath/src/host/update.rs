@@ -249,6 +249,9 @@ impl<D: Access> Update<'_, D> {
         let mut datapath = self.turns.current().await;
         loop {
             datapath.functions.set_chains(write.next_slice());
+            if let Err(error) = datapath.prepare_host_addresses(write.next_slice()) {
+                warn!(%error, "cannot keep the host port reachable while routes change");
+            }
             let written = datapath
                 .state
                 .maps

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -33,6 +34,7 @@ pub(super) fn steps() -> Vec<Step<Lab>> {
             "a_remote_client_of_a_node_port_is_reset_with_its_backend",
             remote_clients,
         ),
+        step("a_node_port_loses_no_reply_while_routes_change", route_changes),
         step("a_node_port_sends_no_redirects", no_redirects),
         step("a_udp_flow_follows_changes_of_its_node_port", udp_flow),
         step("only_the_hosts_own_connections_have_the_ports_address", foreign_rules),
@@ -177,6 +179,49 @@ fn node_ports(lab: &Lab) -> Result<()> {
     let refusal = site.tenant.apply(&[object("LoadBalancer", "x", other)]);
     contains(&format!("{refusal:?}"), &["node port 30080 belongs to"])?;
     site.remove()
+}
+
+/// A reply that missed the host port would go to the gateway. That drops it if the client is a node, and otherwise resets its sender.
+fn route_changes(lab: &Lab) -> Result<()> {
+    let site = Site::create(lab, "routes")?;
+    let local = format!(
+        "addresses: [{}], ports: [{{port: 80, targetPort: {PORT}, nodePort: 30080}}], nodes: {{local: true}},
+         backends: {{addresses: [{}]}}",
+        VIP.addresses()[0],
+        FAR.addresses()[0]
+    );
+    site.tenant.apply(&[
+        host_port(1, "binding: {node: fab2, host: true, transparent: true}"),
+        object("Gateway", "out", "router: core, mode: host"),
+        object("LoadBalancer", "web", &local),
+    ])?;
+    let (node, client) = (SocketAddr::from((own(1)[0], 30080)), own(2)[0]);
+    eventually("the backend sees the client's address", || {
+        ensure!(site.connect("fab3", node, "vm")?.1.ip().to_canonical() == client);
+        Ok(())
+    })?;
+    let listener = inside(&site.netns("vm"), || Ok(TcpListener::bind(("::", PORT))?))?;
+    let mut client = inside(&site.netns("fab3"), || Ok(TcpStream::connect(node)?))?;
+    let (mut server, _) = listener.accept()?;
+    client.set_read_timeout(Some(DEADLINE))?;
+    server.set_nodelay(true)?;
+    let route = |n| {
+        router(&format!(
+            "routes: [{{prefix: 172.16.{n}.0/24, via: [{}]}}]",
+            FAR.addresses()[0]
+        ))
+    };
+    let survived = thread::scope(|scope| {
+        let changes = scope.spawn(|| (0..20).try_for_each(|n| site.tenant.apply(&[route(n)])));
+        while !changes.is_finished() {
+            server.write_all(b"?")?;
+            client.read_exact(&mut [0])?;
+        }
+        changes.join().expect("no panic")
+    });
+    let drops = String::from_utf8(site.tenant.ctl("fab2", "drops")?)?;
+    site.remove()?;
+    survived.and(lacks(&drops, &["gateway_destination"]))
 }
 
 /// The kernel redirects only between its neighbours, so the client and the frontend are in the host port's network.
