@@ -42,7 +42,8 @@ class Machine:
         config.write_text(NGINX.format(files=aio.FILES, name=self.name, listen=listen))
         # Servers must not wait behind their clients: requests would time out and sockets overflow.
         http = f"nice -n -10 nginx -c {config}"
-        dns = f"nice -n -10 {DNSMASQ} --host-record=soak.test,192.0.2.99"
+        # dnsmasq cannot enlarge its receive buffer, and dnsperf makes up for a delay with a burst.
+        dns = f"nice -n -20 {DNSMASQ} --host-record=soak.test,192.0.2.99"
         # TFTP has its own process, because it waits for the kernel's link lock.
         tftp = f"{DNSMASQ} --port=0 --enable-tftp --quiet-tftp --tftp-root={aio.FILES}"
         with (aio.FILES / f"{self.name}.log").open("a") as log:
