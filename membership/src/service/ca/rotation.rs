@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::{authority, certificates};
-use crate::consensus::config_change::{ConfigAction, root_digest};
+use crate::consensus::config_change::{ConfigAction, InvalidChange, root_digest};
 use crate::id::NodeId;
 use crate::mesh::Mesh;
 use crate::pki::identity::NodeKey;
@@ -87,19 +87,24 @@ pub(crate) async fn begin(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateE
     if roots(state).len() > 1 {
         return Err(RotateError::UnderWay);
     }
+    match add_root(state, mesh).await {
+        Ok(()) => {
+            tracing::info!("another root is trusted: nodes renew their certificates under it");
+            Ok(())
+        }
+        Err(error @ RotateError::Decree(ConfigChangeError::Store(_))) => Err(error),
+        // Another anchor's change has arrived meanwhile, which invalidates this anchor's candidate.
+        Err(_) if roots(state).len() > 1 => Err(RotateError::UnderWay),
+        Err(error) => Err(error),
+    }
+}
+
+async fn add_root(state: &Arc<State>, mesh: &Mesh) -> Result<(), RotateError> {
     // Reuse the candidate of an earlier attempt by any anchor: it may already be committed.
     let candidate = authority::candidate(state);
     let (root, made_for) = candidate.map_or_else(|| create_candidate(state), Ok)?;
-    let begun = match distribute_key(state, mesh, &root, made_for).await {
-        Ok(()) => reconfigure::decide(state, mesh, ConfigAction::AddRoot(root))
-            .await
-            .map_err(RotateError::from),
-        Err(error) => Err(error),
-    };
-    if begun.is_ok() {
-        tracing::info!("another root is trusted: nodes renew their certificates under it");
-    }
-    begun
+    distribute_key(state, mesh, &root, made_for).await?;
+    Ok(reconfigure::decide(state, mesh, ConfigAction::AddRoot(root)).await?)
 }
 
 /// Asks the other anchors to fetch the key, and requires a quorum. Each is first sent the configuration changes,
@@ -154,7 +159,11 @@ pub(crate) async fn end(
     if !(force || pending.is_empty() || goes == RootToDrop::New) {
         return Err(RotateError::Pending(pending));
     }
-    reconfigure::decide(state, mesh, ConfigAction::DropRoot(root_digest(gone))).await?;
+    match reconfigure::decide(state, mesh, ConfigAction::DropRoot(root_digest(gone))).await {
+        // Another anchor has ended the rotation meanwhile.
+        Err(ConfigChangeError::Illegal(InvalidChange::Roots)) => return Err(RotateError::NotUnderWay),
+        dropped => dropped?,
+    }
     tracing::info!(pending = pending.len(), "a root is not trusted any more");
     Ok(pending)
 }
@@ -281,6 +290,39 @@ mod tests {
         drop(stalls);
         a.rotate_ca().await.unwrap();
         assert!(roots(&a.0.state).contains(&root));
+    }
+
+    /// Starts a command on `late`, and lets it propose only after `first` has changed the trusted roots.
+    async fn overtaken<T>(late: &Membership, command: impl Future<Output = T>, first: impl Future) -> T {
+        let (before, proposing) = (roots(&late.0.state), late.0.state.proposal_lock.lock().await);
+        let overtake = async {
+            first.await;
+            until("the roots change", || roots(&late.0.state) != before).await;
+            drop(proposing);
+        };
+        tokio::join!(biased; command, overtake).0
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn step_that_another_anchor_took_meanwhile_is_reported_as_taken() {
+        let (_dirs, [a, _b, c]) = three_nodes().await;
+        let begin = async || {
+            let begun = overtaken(&c, c.rotate_ca(), a.rotate_ca()).await;
+            assert!(matches!(begun, Ok(()) | Err(RotateError::UnderWay)), "{begun:?}");
+            until("both anchors hold both keys", || {
+                [&a, &c].iter().all(|peer| {
+                    let roots = roots(&peer.0.state);
+                    roots.len() == 2 && roots.iter().all(|root| keys(peer).contains(root))
+                })
+            })
+            .await;
+        };
+        begin().await;
+        let cancelled = overtaken(&c, c.cancel_ca_rotation(), a.cancel_ca_rotation()).await;
+        assert!(cancelled.is_ok(), "{cancelled:?}");
+        begin().await;
+        let finished = overtaken(&c, c.finish_ca_rotation(true), a.cancel_ca_rotation()).await;
+        assert!(matches!(finished, Err(RotateError::NotUnderWay)), "{finished:?}");
     }
 
     /// An anchor distributes a candidate key and is compromised before the root becomes trusted.

@@ -214,9 +214,10 @@ fn changes_list(state: &State, request: &Asked) -> bool {
 /// Commits a configuration change with this anchor as the proposer. Revalidates it if the configuration changes
 /// meanwhile.
 pub(crate) async fn decide(state: &Arc<State>, mesh: &Mesh, act: ConfigAction) -> Result<(), ConfigChangeError> {
-    let _one_at_a_time = state.proposal_lock.lock().await;
+    // Read before the lock, so that an equal change that commits while this one waits counts as success.
     let (began, mut offered_at) = (state.roster().config().version(), None);
-    let proposing = propose_with_retries(state, mesh, act.clone(), &mut offered_at);
+    let _one_at_a_time = state.proposal_lock.lock().await;
+    let proposing = propose_with_retries(state, mesh, act.clone(), began, &mut offered_at);
     match tokio::time::timeout(DECIDE_DEADLINE, proposing).await {
         Ok(result @ (Ok(()) | Err(ConfigChangeError::Store(_)))) => result,
         // The maintenance task stores the chain too.
@@ -237,12 +238,12 @@ async fn propose_with_retries(
     state: &Arc<State>,
     mesh: &Mesh,
     mut act: ConfigAction,
+    began: u64,
     offered_at: &mut Option<u64>,
 ) -> Result<(), ConfigChangeError> {
     let (own, mut highest) = (state.id(), None);
     let mut patience = RETRIES;
     let reconnect_deadline = Instant::now() + PAUSE_MAX * RETRIES;
-    let began = state.roster().config().version();
     loop {
         if is_committed(state, began, &act) {
             return persist(state).await.map_err(ConfigChangeError::from);

@@ -153,6 +153,8 @@ async fn raise(state: &Arc<State>, mesh: &Mesh, version: u16) -> Result<(), Conf
             }
         });
         match join_all(asked).await.into_iter().flatten().next() {
+            // Another anchor has raised it meanwhile.
+            _ if state.roster().config().wire() >= version => return Ok(()),
             None => return reconfigure::decide(state, mesh, ConfigAction::RaiseWire(version)).await,
             // That anchor may not have heard of the last member's restart yet.
             Some(_) if retries.next().is_some() => sleep(PAUSE_MAX).await,
@@ -170,6 +172,17 @@ mod tests {
 
     use super::*;
     use crate::service::{Config, join, setup};
+
+    fn config(dir: &tempfile::TempDir, newest: u16) -> Config {
+        Config {
+            data: dir.path().join("data"),
+            listen: "127.0.0.1:0".parse().unwrap(),
+            advertise: Vec::new(),
+            certificate_life: crate::pki::LEAF_LIFETIME,
+            intent: true,
+            wire: Versions::up_to(newest).unwrap(),
+        }
+    }
 
     async fn started(config: &Config) -> Membership {
         let silent = |_: NodeId, _: Bytes| -> BoxFuture<'static, Result<Bytes, String>> {
@@ -194,18 +207,21 @@ mod tests {
         assert!(met.is_ok(), "timed out: {what}");
     }
 
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn version_that_was_raised_meanwhile_is_no_error() {
+        let dir = tempfile::tempdir().unwrap();
+        setup::init(&config(&dir, 1), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
+        let a = started(&config(&dir, 2)).await;
+        assert_eq!(a.finish_upgrade().await.unwrap(), 2);
+        raise(&a.0.state, &a.0.mesh, 2).await.unwrap();
+        assert_eq!(a.upgrade().agreed, 2);
+    }
+
     /// Only the second anchor knows that the version is unsupported.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn rejected_upgrade_does_not_block_later_changes() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let config = |at: usize, newest: u16| Config {
-            data: dirs[at].path().join("data"),
-            listen: "127.0.0.1:0".parse().unwrap(),
-            advertise: Vec::new(),
-            certificate_life: crate::pki::LEAF_LIFETIME,
-            intent: true,
-            wire: Versions::up_to(newest).unwrap(),
-        };
+        let config = |at: usize, newest: u16| config(&dirs[at], newest);
         setup::init(&config(0, 1), "one".parse().unwrap(), "lab".parse().unwrap(), None).unwrap();
         let a = started(&config(0, 2)).await;
         let b = joined(&config(1, 1), "two", &a).await;
