@@ -44,4 +44,5 @@ mod write_lock;
 // Kept for compatibility with earlier releases.
 pub use fabric_client::{backup, exit};
 
+pub use self::blocking::runtime;
 pub use self::config::args as node_args;

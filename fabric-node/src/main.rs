@@ -19,10 +19,10 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(20);
 fn main() -> ExitCode {
     // Huge pages multiply the resident size of a small heap. The daemon also works with them.
     let _unsupported = nix::sys::prctl::set_thp_disable(true);
-    run()
+    let runtime = fabric_node::runtime().expect("cannot start the runtime's threads");
+    runtime.block_on(run())
 }
 
-#[tokio::main]
 async fn run() -> ExitCode {
     let cli = node_args::Cli::parse();
     tokio::spawn(async {
