@@ -35,7 +35,13 @@ async def up():
 
 
 async def down():
-    await stop(children)
+    try:
+        await stop(children)
+    finally:
+        remove_lab()
+
+
+def remove_lab():
     for log in lab.STATE.glob("*/log"):
         shutil.copy(log, KEPT_LOGS / f"{log.parent.name}.log")
     batch = "".join(f"netns delete {lab.netns(name)}\n" for name in namespaces)
