@@ -37,7 +37,6 @@ pub(crate) async fn blocking_future<T>(work: impl Future<Output = T>) -> T {
 mod tests {
     use std::cell::OnceCell;
     use std::sync::{Arc, Barrier};
-    use std::time::Instant;
 
     use super::*;
 
@@ -52,12 +51,11 @@ mod tests {
         }));
         runtime.block_on(async {
             futures::future::try_join_all(burst).await.unwrap();
-            let deadline = Instant::now() + Duration::from_secs(8);
             let mut calls = tokio::time::interval(Duration::from_millis(25));
+            let deadline = calls.tick().await + Duration::from_secs(8);
             while Arc::strong_count(&barrier) > BURST / 4 {
                 let alive = Arc::strong_count(&barrier) - 1;
-                assert!(Instant::now() < deadline, "{alive} threads are left");
-                calls.tick().await;
+                assert!(calls.tick().await < deadline, "{alive} threads are left");
                 tokio::task::spawn_blocking(|| ()).await.unwrap();
             }
         });
