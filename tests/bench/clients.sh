@@ -16,8 +16,8 @@ start_clients() {
         disown
     done
     for way in "${@:3}"; do
-        # The margin exceeds what the clients send while they start.
-        within 10 arrived_above "$row" "$way" $((before[$way] + 2000)) || die "$row over $way carries no traffic"
+        # The margin exceeds what the clients send while they start. All start on one CPU, so the first wait is the longest.
+        within 30 arrived_above "$row" "$way" $((before[$way] + 2000)) || die "$row over $way carries no traffic"
         kill -STOP "${client_pid[$way]}"
     done
 }
