@@ -44,7 +44,7 @@ failures() {
     for log in "$logs"/*.log; do
         grep -q '^failures:\|^FAILED  ' "$log" || continue
         say "== what failed in $(basename "$log" .log)"
-        # Rust tests report between two `failures:` lines, and the soak test indents its details below `FAILED`.
+        # Rust tests report between two `failures:` lines, and Python tests indent their details below `FAILED`.
         tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } /^[^ ]/ { check = /^FAILED  / } shown || check' | tail -n 100
     done
 }
