@@ -19,11 +19,14 @@ pub fn eventually<T>(what: impl fmt::Display, ask: impl FnMut() -> Result<T>) ->
 
 /// Like [`eventually`], with a custom timeout.
 pub fn within<T>(limit: Duration, what: impl fmt::Display, mut ask: impl FnMut() -> Result<T>) -> Result<T> {
-    let began = clock();
+    let (began, mut attempts) = (clock(), 0);
     loop {
+        attempts += 1;
         match ask() {
             Ok(answer) => return Ok(answer),
-            Err(error) if began.elapsed() >= limit => bail!("{what}: not within {limit:?}: {error:#}"),
+            Err(error) if began.elapsed() >= limit => {
+                bail!("{what}: not within {limit:?} (attempt {attempts}): {error:#}")
+            }
             Err(_) => sleep((began.elapsed() / 4).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)),
         }
     }

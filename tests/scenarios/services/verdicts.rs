@@ -268,7 +268,7 @@ fn compare(site: &Site<'_>, machines: &Machines, rows: &[Destination]) -> Result
         }
     }
     let (total, mut delivered) = (pending.len(), 0);
-    eventually("every trace agrees", || {
+    let mut round = || {
         let (received, mut mismatches) = (machines.send(&pending)?, Vec::new());
         for (index, probe) in pending.iter().enumerate() {
             match probe.mismatch(site, received.get(&index).copied())? {
@@ -285,7 +285,9 @@ fn compare(site: &Site<'_>, machines: &Machines, rows: &[Destination]) -> Result
             messages.join("\n")
         );
         Ok(())
-    })?;
+    };
+    // On a busy machine, tracing all probes takes longer than the deadline. The retries trace only those that differ.
+    round().or_else(|_| eventually("every trace agrees", round))?;
     ensure!(
         (total / 5..total * 4 / 5).contains(&delivered),
         "{delivered} of {total} probes arrive"
