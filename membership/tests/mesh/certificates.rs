@@ -129,16 +129,18 @@ async fn expired_member_renews_through_join_listener() {
     let a = restart(&one).await;
     let (two, b) = start_joined("two", &a, SHORT).await;
     wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
+    // With three nodes running, the others would become anchors, and `a` would have no quorum without them.
+    b.shutdown().await;
+    until("b is disconnected", || connected(&a) == 0).await;
     // A host that joined but never started.
     let (never, token) = (Host::new(), a.create_token(1, DEADLINE).await.unwrap());
     join(&never.config, label("never"), &token).await.unwrap();
     // A node that will be removed while it is offline.
     let (three, c) = start_joined("three", &a, SHORT).await;
-    wait_for_liveness(&c, &[(&a, Liveness::Live), (&b, Liveness::Live)]).await;
     let gone = c.id();
+    until("c is a member", || a.members().iter().any(|member| member.id == gone)).await;
     c.shutdown().await;
-    b.shutdown().await;
-    until("b and c are disconnected", || connected(&a) == 0).await;
+    until("c is disconnected", || connected(&a) == 0).await;
     a.remove_node("three").await.unwrap();
     let last = [
         leaf(&a, b.id()),

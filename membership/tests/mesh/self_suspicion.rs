@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::anchors::three_anchors;
 use crate::lab::{Host, label, until, wait_for_liveness};
 use membership::service::{Liveness, Membership, SetupError, join};
 
@@ -17,12 +18,7 @@ fn is_liveness_reliable(peer: &Membership) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_all_peers_at_once_suspends_liveness_decisions() {
-    let (_one, a) = Host::start_first("one").await;
-    let (_two, b) = Host::join("two", &a).await;
-    let (_three, c) = Host::join("three", &a).await;
-    for (peer, others) in [(&a, [&b, &c]), (&b, [&a, &c]), (&c, [&a, &b])] {
-        wait_for_liveness(peer, &others.map(|other| (other, Liveness::Live))).await;
-    }
+    let (_hosts, [a, b, c]) = three_anchors().await;
     until("liveness is reliable", || {
         a.may_act_on_liveness() && is_liveness_reliable(&a)
     })
@@ -44,7 +40,16 @@ async fn losing_all_peers_at_once_suspends_liveness_decisions() {
     })
     .await;
     assert!(!has_alarm(&a, "mass-death"));
-    // A dead node is still a member and keeps its name.
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_member_keeps_its_name_until_it_is_removed() {
+    // Two nodes keep a single anchor, so it has a quorum alone.
+    let (_one, a) = Host::start_first("one").await;
+    let (_two, b) = Host::join("two", &a).await;
+    wait_for_liveness(&a, &[(&b, Liveness::Live)]).await;
+    b.shutdown().await;
+    wait_for_liveness(&a, &[(&b, Liveness::Dead)]).await;
     let token = a.create_token(1, Duration::from_secs(60)).await.unwrap();
     let host = Host::new();
     let early = join(&host.config, label("two"), &token).await;
