@@ -40,12 +40,17 @@ add() {
 
 # What the failed tests said, once more: the logs are long, and only their end is looked at.
 failures() {
-    local log
-    for log in "$logs"/*.log; do
-        grep -q '^failures:\|^FAILED  ' "$log" || continue
-        say "== what failed in $(basename "$log" .log)"
-        # Rust tests report between two `failures:` lines, and Python tests indent their details below `FAILED`.
-        tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } /^[^ ]/ { check = /^FAILED  / } shown || check' | tail -n 100
+    local name log
+    for name in "${broken[@]}"; do
+        log=$logs/${name//\//-}.log
+        say "== what failed in $name"
+        if grep -q '^failures:\|^FAILED  ' "$log"; then
+            # Rust tests report between two `failures:` lines, and Python tests indent their details below `FAILED`.
+            tr -d '\r' <"$log" | awk '/^failures:/ { shown = !shown } /^[^ ]/ { check = /^FAILED  / } shown || check' | tail -n 100
+        else
+            # A lab's script follows its error with the daemons' logs.
+            { grep -a -m 10 'FAILED\|error:' "$log" || true; } && tail -n 20 "$log"
+        fi
     done
 }
 
