@@ -3,6 +3,7 @@
 import ctypes
 import json
 import os
+import signal
 import subprocess
 import time
 import unittest
@@ -126,6 +127,17 @@ def background(namespace, *command, **options):
             yield process
         finally:
             process.kill()
+
+
+@contextmanager
+def paused(host):
+    """Suspends a host's daemon until the block ends. Its datapath keeps forwarding."""
+    pid = int((STATE / host / "pid").read_text().split()[0])
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 def eventually(observe, expected=True, seconds=DEADLINE, interval=0.05):

@@ -310,6 +310,26 @@ class Evpn(evpn.Case):
             finally:
                 lab.ip(holder.name, *(f"address delete {each} dev eth0" for each in VIRTUAL.prefixes))
 
+    def test_last_announcement_of_a_virtual_address_wins(self):
+        for holder in web, db:
+            self.change(holder.endpoint(allowedAddresses=VIRTUAL.prefixes), holder.endpoint())
+            lab.ip(holder.name, *(f"address add {each} dev eth0 nodad preferred_lft 0" for each in VIRTUAL.addresses))
+            self.addCleanup(lab.ip, holder.name, *(f"address delete {each} dev eth0" for each in VIRTUAL.prefixes))
+
+        def await_holder(holder):
+            for address in VIRTUAL.addresses:
+                with evpn.capture(holder.name) as has_arrived:
+                    eventually(lambda address=address: far.send(address) or has_arrived(0.1))
+
+        announce_addresses(web, VIRTUAL.addresses)
+        await_holder(web)
+        # The holder announces again before its host learns of the rival.
+        with lab.paused(web.vtep):
+            announce_addresses(db, VIRTUAL.addresses)
+            await_holder(db)
+            announce_addresses(web, VIRTUAL.addresses)
+        await_holder(web)
+
     @lab.long
     def test_machine_moves_between_switches(self):
         mover = Machine("mover", "switch2", 223).start(self.addCleanup)

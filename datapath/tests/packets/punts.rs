@@ -6,13 +6,22 @@ use std::time::Duration;
 use aya::maps::{MapData, RingBuf};
 use datapath::{Punted, Punts, Receiver};
 use datapath_common::connection::State;
-use datapath_common::punt::{KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule};
-use datapath_common::{LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, PORT_STANDBY, Port, Reason};
+use datapath_common::punt::{
+    KIND_ANNOUNCEMENT, KIND_STANDBY, PUNT_BYTES, PUNT_COPY, PUNT_TAKE, PuntHeader, PuntKey, PuntRule,
+};
+use datapath_common::{
+    LIMIT_CONNECTIONS, LIMIT_PUNT, LimitKey, NEIGHBOUR_LEARNED, NEIGHBOUR_SHARED, Neighbour, PORT_STANDBY, Port,
+    Reason, mapped,
+};
+use etherparse::ArpOperation;
 
 use crate::connections::key;
 use crate::fate::{Fate, dropped, to_host_side, to_namespace};
-use crate::fixtures::{self, ALL_NODES, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, VM, WEB, Workload};
-use crate::frames::{ethernet, ip4, udp4, udp4_ports, udp6_ports};
+use crate::fixtures::{
+    self, ALL_NODES, ALL_NODES_MAC, API, BLUE, BLUE_DOMAIN, BROADCAST, DB, RED, RED_DOMAIN, UNASSIGNED, VM, WEB,
+    Workload,
+};
+use crate::frames::{arp, ethernet, icmp6, ip4, neighbour, solicitation, udp4, udp4_ports, udp6_ports};
 use crate::harness::{Context, Harness};
 use crate::rules::{ALLOW, DENY, set_rules};
 use crate::sniffer::Sniffer;
@@ -159,7 +168,7 @@ fn injected_packets_are_validated_and_delivered() {
             ),
             (
                 "to nobody",
-                to_web(&udp4(&API, &fixtures::UNASSIGNED)),
+                to_web(&udp4(&API, &UNASSIGNED)),
                 for_web(Reason::UnknownDestination),
             ),
             ("not here", to_web(&udp4(&API, &DB)), for_web(Reason::NotHere)),
@@ -323,4 +332,32 @@ fn standby_port_punts_and_forwards_nothing() {
         punted(&mut harness)[0].0[..4],
         [RED_DOMAIN, WEB.endpoint, RED, KIND_STANDBY]
     );
+}
+
+/// Another host may be about to publish an earlier announcement, so the daemon must learn of this later one.
+#[test]
+fn holder_of_a_shared_address_reports_only_its_gratuitous_announcements() {
+    let mut harness = punt_harness(PUNT_COPY);
+    let Workload { v4, v6, .. } = UNASSIGNED;
+    let holder = Neighbour {
+        mac: WEB.mac,
+        flags: NEIGHBOUR_SHARED | NEIGHBOUR_LEARNED,
+    };
+    harness.prefix(RED, 4, mapped(v4), 128, holder);
+    harness.prefix(RED, 6, v6, 128, holder);
+    let arp = |to, operation, target| arp((WEB.mac, to), operation, (WEB.mac, v4), (to, target));
+    let advertisement = |mac, to| icmp6((WEB.mac, mac), (v6, to), 136, &neighbour(0x20, v6, &[]));
+    for (what, frame, reports) in [
+        ("gratuitous request", arp(BROADCAST, ArpOperation::REQUEST, v4), 1),
+        ("gratuitous reply", arp(BROADCAST, ArpOperation::REPLY, v4), 1),
+        ("unsolicited advertisement", advertisement(ALL_NODES_MAC, ALL_NODES), 1),
+        ("request", arp(BROADCAST, ArpOperation::REQUEST, API.v4), 0),
+        ("reply", arp(API.mac, ArpOperation::REPLY, API.v4), 0),
+        ("solicitation", solicitation(&WEB, v6, API.v6), 0),
+        ("solicited advertisement", advertisement(API.mac, API.v6), 0),
+    ] {
+        harness.run("from_endpoint", &frame, Context::default()).unwrap();
+        let kinds = Vec::from_iter(punted(&mut harness).iter().map(|(header, _)| header[3]));
+        assert_eq!(kinds, vec![KIND_ANNOUNCEMENT; reports], "{what}");
+    }
 }

@@ -104,7 +104,7 @@ fn asked(
         };
     }
     if !probe {
-        service::announce(packet, walk, port, &address::mapped(sender), true);
+        service::announce(packet, walk, port, &address::mapped(sender), true, sender == target);
     }
     if is_provider(segment) {
         // The switches learn from ARP, and workloads detect conflicts with the site's machines by it.

@@ -51,9 +51,10 @@ pub fn answer(
     } else {
         address::words(&walk.key.source)
     };
-    service::announce(packet, walk, port, &address::address(announced), false);
     let [a, b, c, d, e, f, ..] = walk.flow.frame;
     let to = mac_words(&[a, b, c, d, e, f]);
+    let is_unsolicited = kind == NEIGHBOUR_ADVERTISEMENT && owner::group(to);
+    service::announce(packet, walk, port, &address::address(announced), false, is_unsolicited);
     let Some((owner, router)) = asked(port, to, target, kind, segment)? else {
         return Ok(None);
     };

@@ -130,12 +130,14 @@ fn is_service(walk: &Walk) -> bool {
 }
 
 /// Reports an ARP or ND message in which the port announces a shared address, or its own address at another MAC address,
-/// unless that is known already.
+/// unless that is known already. The holder's gratuitous message is reported too: a rival's may be on its way to this host.
 #[inline(always)]
-pub fn announce(packet: &Packet, walk: &Walk, port: &Port, address: &Address, v4: bool) {
+pub fn announce(packet: &Packet, walk: &Walk, port: &Port, address: &Address, v4: bool, is_gratuitous: bool) {
     if is_at_other_mac(port, address, v4)
         || shared(port.vni, address, v4).is_some_and(|holder| {
-            holder.flags & NEIGHBOUR_LEARNED == 0 || !same(mac_words(&holder.mac), mac_words(&port.mac))
+            is_gratuitous
+                || holder.flags & NEIGHBOUR_LEARNED == 0
+                || !same(mac_words(&holder.mac), mac_words(&port.mac))
         })
     {
         send(packet, walk, port.endpoint, KIND_ANNOUNCEMENT);

@@ -1,23 +1,22 @@
 //! Publishes the shared MAC and IP addresses that local workloads announce, and their leases from a site's DHCP server.
 
+mod frames;
+mod pending;
+
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use datapath::neighbour_frames::{arp_request, nd};
 use datapath::{KIND_CONFLICT, KIND_LEASE, KIND_NEW_MAC, KIND_UNKNOWN_SOURCE, Punted, ServiceSender};
-use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use membership::id::Scope;
 use membership::service::FactWrite;
 use overlay::fact::Content as _;
-use overlay::name::Mac;
 use overlay::view::workload::{Announcement, LEASE, Learned};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::dhcp4;
-use super::ra::{SOURCE_LINK_ADDRESS, option};
+use self::frames::{announced, leased, solicitation, source};
+use self::pending::Pending;
 use crate::api::types::error::ApiError;
 use crate::endpoint::local::LocalEndpoints;
 use crate::reconcile::directory::{Learnable, Workload};
@@ -27,17 +26,15 @@ use crate::rpc;
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for other hosts to apply a learned address before the dropped frames are replayed.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to ignore an address after the endpoint announced it and was not granted it.
-const HOLD_DOWN: Duration = Duration::from_secs(2);
+/// How long to wait for this host to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Queue length per endpoint, in frames.
 const BACKLOG: usize = 256;
 
-const SOLICITATION: u8 = 135;
-const ADVERTISEMENT: u8 = 136;
-
 struct Observation {
     kind: u32,
-    address: Learnable,
+    /// Stamped on arrival, so that a delay in publishing it does not change the order of announcements.
+    announcement: Announcement,
     /// The frame, if the datapath dropped it for its source MAC.
     dropped: Option<Vec<u8>>,
 }
@@ -64,9 +61,10 @@ impl Learners {
             KIND_CONFLICT | KIND_UNKNOWN_SOURCE => source,
             _ => announced,
         };
-        let Some(address) = read(&workload, &punted.frame) else {
+        let Some((mac, address)) = read(&workload, &punted.frame) else {
             return;
         };
+        let stamp = self.local.membership.stamp();
         let whole = punted.frame.len() == punted.length as usize;
         let dropped = (punted.kind == KIND_NEW_MAC && whole).then(|| punted.frame.clone());
         let task = self.tasks.entry(workload.id.endpoint).or_insert_with(|| {
@@ -82,7 +80,7 @@ impl Learners {
         // With a full backlog, the address is learned from a later frame.
         let _ = task.try_send(Observation {
             kind: punted.kind,
-            address,
+            announcement: Announcement { mac, address, stamp },
             dropped,
         });
     }
@@ -119,51 +117,50 @@ async fn learn(
     mut observations: mpsc::Receiver<Observation>,
 ) {
     let directory = &local.context.reconcile.directory;
-    let (mut batch, mut refused) = (Vec::new(), HashMap::new());
-    let mut conflicts = Conflicts::default();
-    while observations.recv_many(&mut batch, BACKLOG).await > 0 {
+    let (mut batch, mut pending, mut conflicts) = (Vec::new(), Pending::default(), Conflicts::default());
+    loop {
+        let patience = if pending.is_empty() {
+            Duration::MAX
+        } else {
+            WRITE_INTERVAL
+        };
+        if timeout(patience, observations.recv_many(&mut batch, BACKLOG)).await == Ok(0) {
+            return;
+        }
         let now = Instant::now();
         let (disputes, batch): (Vec<_>, Vec<_>) = batch
             .drain(..)
             .partition(|seen| matches!(seen.kind, KIND_CONFLICT | KIND_UNKNOWN_SOURCE));
         let Some(workload) = directory.read().workloads.get(&endpoint).cloned() else {
+            pending = Pending::default();
             continue;
         };
-        refused.retain(|_, until| *until > now);
-        let missing = |address: &Learnable| !directory.holds(&workload, *address);
-        let new: Vec<_> = batch
-            .iter()
-            .map(|it| it.address)
-            .filter(|it| missing(it) && !refused.contains_key(it))
-            .collect();
+        for conflict in disputes.iter().filter(|seen| seen.kind == KIND_CONFLICT) {
+            pending.forget(conflict.announcement.mac);
+        }
+        batch.iter().for_each(|seen| pending.add(seen.announcement, now));
+        let missing = |address: Learnable| !directory.holds(&workload, address);
+        let due = pending.take_due(now, missing);
         let edit = |learned: &mut Learned| {
-            for dispute in &disputes {
-                conflicts.settle(learned, dispute);
-            }
-            for &(mac, address) in &new {
-                learned.insert(Announcement {
-                    mac,
-                    address,
-                    stamp: local.membership.stamp(),
-                });
-            }
+            disputes.iter().for_each(|dispute| conflicts.settle(learned, dispute));
+            due.iter().for_each(|announcement| learned.insert(*announcement));
         };
-        let may_change = !new.is_empty() || !disputes.is_empty();
+        let may_change = !due.is_empty() || !disputes.is_empty();
         if may_change && let Err(error) = publish(&local, &workload, edit).await {
             tracing::warn!(domain = %workload.domain, endpoint = %workload.name, error = error.message, "cannot publish learned addresses");
         }
-        // A DHCP server sends each ACK once, so a lease must never be ignored.
-        refused.extend(
-            new.iter()
-                .copied()
-                .filter(|it| it.0 != LEASE && missing(it))
-                .map(|address| (address, now + HOLD_DOWN)),
-        );
+        // An announcement from an earlier batch may just have lost to a later one, which says nothing about the next.
+        for &Observation { announcement, .. } in &batch {
+            let address = (announcement.mac, announcement.address);
+            if due.contains(&announcement) && missing(address) {
+                pending.hold_down(address, now);
+            }
+        }
         // Without the replay, two VRRP masters would keep taking the virtual MAC from each other, and neither would
         // receive the other's advertisements.
         for frame in batch
             .iter()
-            .filter(|it| !missing(&(it.address.0, None)))
+            .filter(|it| !missing((it.announcement.mac, None)))
             .filter_map(|it| it.dropped.as_ref())
         {
             sender.replay(workload.id, frame);
@@ -183,7 +180,7 @@ struct Conflicts {
 
 impl Conflicts {
     fn settle(&mut self, learned: &mut Learned, seen: &Observation) {
-        let (mac, address) = seen.address;
+        let Announcement { mac, address, .. } = seen.announcement;
         if seen.kind == KIND_CONFLICT {
             let lost = learned.lease().copied().filter(|lease| lease.address == address);
             learned.0.retain(|entry| {
@@ -229,7 +226,10 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, edit: impl FnOnce(
             }],
         )
         .await?];
-    local.context.await_applied(&marks, Instant::now() + HOLD_DOWN).await;
+    local
+        .context
+        .await_applied(&marks, Instant::now() + APPLY_TIMEOUT)
+        .await;
     rpc::confirm(
         &local.context,
         &marks,
@@ -238,85 +238,4 @@ async fn publish(local: &LocalEndpoints, workload: &Workload, edit: impl FnOnce(
     )
     .await;
     Ok(())
-}
-
-/// Extracts the addresses to learn from a frame: its source MAC and, for ARP or ND, the sender's on-link IP address.
-/// Returns `None` if the port may not use that MAC, or if there is nothing to learn.
-fn announced(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
-    let (port, octets): (_, [u8; 6]) = (&workload.port, *frame.get(6..)?.first_chunk()?);
-    let mac = Mac::try_from(octets).ok()?;
-    let is_own = |address: &IpAddr| port.addresses.contains_key(address);
-    let address = probed_address(frame)
-        .filter(is_own)
-        .or_else(|| sender_address(frame))
-        .filter(|it| workload.network.service_address(*it).is_some() && (port.options.any_mac || !is_own(it)));
-    let permitted = if mac == port.mac {
-        address.is_some()
-    } else {
-        port.options.any_mac || port.options.allowed_macs.contains(&mac)
-    };
-    permitted.then_some((octets, address))
-}
-
-fn leased(workload: &Workload, frame: &[u8]) -> Option<Learnable> {
-    let TransportSlice::Udp(udp) = LaxSlicedPacket::from_ethernet(frame).ok()?.transport? else {
-        return None;
-    };
-    Some((LEASE, Some(dhcp4::acknowledged(workload, udp.payload())?.into())))
-}
-
-fn source(_: &Workload, frame: &[u8]) -> Option<Learnable> {
-    let address = match LaxSlicedPacket::from_ethernet(frame).ok()?.net {
-        Some(LaxNetSlice::Ipv4(ip)) => Some(ip.header().source().into()),
-        _ => sender_address(frame),
-    };
-    Some((*frame.get(6..)?.first_chunk()?, address))
-}
-
-fn sender_address(frame: &[u8]) -> Option<IpAddr> {
-    let packet = LaxSlicedPacket::from_ethernet(frame).ok()?;
-    match (packet.net?, packet.transport) {
-        (LaxNetSlice::Arp(arp), _) => Some(<[u8; 4]>::try_from(arp.sender_protocol_addr()).ok()?.into()),
-        (LaxNetSlice::Ipv6(ip), Some(TransportSlice::Icmpv6(icmp))) => match icmp.type_u8() {
-            SOLICITATION => Some(ip.header().source().into()),
-            ADVERTISEMENT => Some((*icmp.payload().first_chunk::<16>()?).into()),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
-/// The address that IPv6 duplicate address detection tests. A guest sends nothing else when it configures one.
-fn probed_address(frame: &[u8]) -> Option<IpAddr> {
-    let TransportSlice::Icmpv6(icmp) = LaxSlicedPacket::from_ethernet(frame).ok()?.transport? else {
-        return None;
-    };
-    let target = *icmp.payload().first_chunk::<16>()?;
-    sender_address(frame)?.is_unspecified().then(|| target.into())
-}
-
-/// The router's ARP request or neighbour solicitation for a frame's destination, if that is on-link.
-fn solicitation(workload: &Workload, frame: &[u8]) -> Option<Vec<u8>> {
-    let target: IpAddr = match LaxSlicedPacket::from_ethernet(frame).ok()?.net? {
-        LaxNetSlice::Ipv4(ip) => ip.header().destination().into(),
-        LaxNetSlice::Ipv6(ip) => ip.header().destination().into(),
-        LaxNetSlice::Arp(_) => return None,
-    };
-    let mac = workload.network.mac;
-    match (workload.network.service_address(target)?, target) {
-        (IpAddr::V4(router), IpAddr::V4(target)) => Some(arp_request(mac, router, target)),
-        (IpAddr::V6(router), IpAddr::V6(target)) => {
-            let [.., a, b, c] = target.octets();
-            let solicited_node = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);
-            let body = [&target.octets()[..], &option(SOURCE_LINK_ADDRESS, &[&mac])].concat();
-            Some(nd(
-                (mac, router),
-                ([0x33, 0x33, 0xff, a, b, c], solicited_node),
-                SOLICITATION,
-                [0; 4],
-                &body,
-            ))
-        }
-        _ => None,
-    }
 }
