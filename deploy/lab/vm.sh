@@ -82,15 +82,18 @@ vm_kernel() {
 }
 
 # unpack_packages CACHE PACKAGE…: downloads and unpacks Debian packages once, and prints the root of their files.
-unpack_packages() {
+unpack_packages() (
+    mkdir -p "$1"
+    # Another lab may be filling the same cache.
+    exec {lock}<"$1" && flock "$lock"
     if [[ ! -e $1/complete ]]; then
         say "downloading ${*:2}"
-        (mkdir -p "$1" && cd "$1" && apt-get -qq -o APT::Sandbox::User=root download "${@:2}" &&
+        (cd "$1" && retry 3 apt-get -qq -o APT::Sandbox::User=root download "${@:2}" &&
             printf '%s\n' ./*.deb | xargs -I {} dpkg-deb -x {} root && rm ./*.deb && touch complete) >&2 ||
             die "cannot download ${*:2}; try apt-get update"
     fi
     echo "$1/root"
-}
+)
 
 # vm_root KERNEL-DIRECTORY [MODULE…]: writes $vm/vmlinuz, and BusyBox and the kernel modules to $vm/root.
 vm_root() {
