@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
 use super::selector::Selector;
@@ -65,7 +66,10 @@ impl<'a> Port<'a> {
         let mut port = Self {
             spec,
             backends: BTreeMap::new(),
-            default_target: spec.port,
+            default_target: match spec.target_port {
+                Some(IntOrString::Int(target)) if target != 0 => target,
+                _ => spec.port,
+            },
         };
         for (target, address, endpoint) in endpoints {
             port.default_target = target;

@@ -108,6 +108,16 @@ fn terminating_backends_serve_only_while_none_is_ready() {
     );
 }
 
+/// A backend's host may get a connection before the change that adds the backend.
+#[test]
+fn a_service_has_its_target_port_before_its_first_backend() {
+    let mut site = site();
+    site.set(&service("web", 1, "{ports: [{port: 80, targetPort: 8080}]}"));
+    site.settle();
+    let ports = site.objects.values().flat_map(|object| items(&object["spec"]["ports"]));
+    assert_eq!(Vec::from_iter(ports.map(|port| &port["targetPort"])), [8080]);
+}
+
 #[test]
 fn a_local_service_leads_to_the_clients_own_node() {
     const REMOTE: &str = "10.244.0.20";
