@@ -91,6 +91,16 @@ class Flows(Case):
         self.await_flows(older, pod)
         self.await_flows(newer, pod)
 
+    def test_udp_flow_follows_the_target_port(self):
+        pod, service = self.backend("typo", fab2), self.service(app="typo", type="LoadBalancer")
+        paths = self.all_paths(service)
+        self.servers.expect(paths)
+        clients = self.udp_clients(paths)
+        self.await_flows(clients, pod)
+        for target, server in (81, None), (80, pod):
+            patch(service, spec={"ports": [port | {"targetPort": target} for port in service["spec"]["ports"]]})
+            self.await_flows(clients, server)
+
     def test_udp_flow_reaches_a_node_port_that_opens_later(self):
         pod = self.backend("later", fab2)
         clients = self.udp_clients(probes([fab3, *self.clients], fab1.addresses, 30053))

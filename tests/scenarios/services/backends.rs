@@ -6,18 +6,20 @@ use anyhow::{Context as _, Result, ensure};
 use fabric_tests::deadline::eventually;
 use fabric_tests::sandbox::{contains, lacks};
 use fabric_tests::scenario::{Step, step};
+use fabric_tests::tenant::object;
 use fabric_tests::vm::Vm;
 
 use super::balancers::spreads;
 use super::connections::Connections;
 use super::site::{NICS, SELECTOR, SERVICE, Site};
-use super::web::{PORT, curl, query, udp};
-use super::world::{HOSTS, World};
+use super::web::{PORT, bind, curl, query, udp};
+use super::world::{HOSTS, World, items};
 
 pub(super) fn steps() -> Vec<Step<World>> {
     vec![
         step("health_checks_steer_new_connections_without_compiling", health),
         step("backend_changes_and_a_failover_break_no_connection", changes),
+        step("udp_flows_follow_the_target_port", target_port),
     ]
 }
 
@@ -139,4 +141,36 @@ fn drain_and_remove(site: &Site<'_>) -> Result<()> {
     connections
         .survive(|| site.tenant.apply(&[NICS[1].endpoint(""), site.balancer(SELECTOR, "")]))
         .context("removal")
+}
+
+fn target_port(world: &World) -> Result<()> {
+    let site = Site::start(world, "retarget", "vxlan", &HOSTS)?;
+    let balancer = |target: u16| {
+        let [internal, public, backend] = [SERVICE.addresses(), site.public(), NICS[1].addresses()].map(items);
+        let ports = format!("ports: [{{protocol: udp, port: 80, targetPort: {target}}}]");
+        let spec = format!("addresses: [{internal}, {public}], backends: {{addresses: [{backend}]}}, {ports}");
+        object("LoadBalancer", "web", &spec)
+    };
+    site.tenant.apply(&[site.gateway("mode: nat"), balancer(PORT)])?;
+    let (other_server, mut flows) = (bind(&site.vms[1].netns, PORT + 1)?, Vec::new());
+    for (client, addresses) in [
+        (&site.vms[0].netns, SERVICE.addresses()),
+        (&world.remote, site.public()),
+    ] {
+        for address in addresses {
+            let flow = udp(client, (address, 80))?;
+            eventually("the first port answers", || contains(&query(&flow)?, &["/two"]))?;
+            flows.push(flow);
+        }
+    }
+    site.tenant.apply(&[balancer(PORT + 1)])?;
+    flows.iter().zip(0_u8..).try_for_each(|(flow, number)| {
+        eventually(format!("{flow:?} reaches the second port"), || {
+            let mut received = [0];
+            flow.send(&[number])?;
+            other_server.recv(&mut received)?;
+            ensure!(received == [number], "it is another flow's datagram");
+            Ok(())
+        })
+    })
 }

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use datapath_common::gateway::{EXTERNAL_FLOATING, EXTERNAL_SERVICE, EXTERNAL_SNAT, External, Gateway};
 use datapath_common::nat::{
-    NatKey, SHARD_SHIFT, Service, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_REPLY, TRANSLATION_SERVICE,
-    TRANSLATION_SNAT, TRANSLATION_TFTP, Translation,
+    NatKey, SHARD_SHIFT, Service, ServiceKey, TRANSLATION_FLOATING, TRANSLATION_INBOUND, TRANSLATION_REPLY,
+    TRANSLATION_SERVICE, TRANSLATION_SNAT, TRANSLATION_TFTP, Translation,
 };
 use datapath_common::{Address, ConnectionKey, HERE, StationKey};
 
@@ -48,7 +48,7 @@ impl PortBlocks {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// Only the services, external addresses and gateways.
+    /// Only the services, their backends, external addresses and gateways.
     tables: Tables,
     pools: Pools,
     masquerades: bool,
@@ -81,6 +81,7 @@ impl Targets {
             external_backends: external.copied().map(address).collect(),
             tables: Tables {
                 services: tables.services.clone(),
+                service_backends: tables.service_backends.clone(),
                 externals: tables.externals.clone(),
                 gateways: tables.gateways.clone(),
                 ..Tables::default()
@@ -155,8 +156,8 @@ impl Targets {
         } else if is(TRANSLATION_SERVICE) && is(TRANSLATION_TFTP) {
             self.exists((zone, entry.opposite.source))
         } else if is(TRANSLATION_SERVICE) && !is(TRANSLATION_SNAT | TRANSLATION_FLOATING) {
-            self.serve(key, entry.opposite.source)
-        } else if is(TRANSLATION_SERVICE) && key.ip_protocol() != TCP && !self.serve(key, entry.opposite.source) {
+            self.keep_target(key, entry)
+        } else if is(TRANSLATION_SERVICE) && key.ip_protocol() != TCP && !self.keep_target(key, entry) {
             // A server outside the domain that is no longer a backend keeps only its TCP connections.
             false
         } else if !is(TRANSLATION_INBOUND | TRANSLATION_SERVICE)
@@ -204,17 +205,26 @@ impl Targets {
         })
     }
 
+    /// Like [`Self::serve`], but a UDP flow must also go to the backend's current port.
+    fn keep_target(&self, tuple: &ConnectionKey, entry: &Translation) -> bool {
+        let (backend, port) = (entry.opposite.source, (entry.opposite.ports >> 16) as u16);
+        self.serve(tuple, backend) && (tuple.ip_protocol() == TCP || self.target_port(tuple, backend) == Some(port))
+    }
+
+    fn target_port(&self, tuple: &ConnectionKey, address: Address) -> Option<u16> {
+        let service = service_key(tuple, 0);
+        match self.tables.service_backends.get(&ServiceKey { service, address }) {
+            Some(listed) => Some(*listed as u16),
+            None => Some(self.tables.services.get(&service)?.target_port),
+        }
+    }
+
     fn exists(&self, backend: ZonedAddress) -> bool {
         self.workloads.contains_key(&backend) || self.external_backends.contains(&backend.1)
     }
 
     fn service(&self, tuple: &ConnectionKey, shard: u32) -> Option<&Service> {
-        let key = NatKey {
-            domain: tuple.domain,
-            number: shard << SHARD_SHIFT | tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
-            address: tuple.destination,
-        };
-        self.tables.services.get(&key)
+        self.tables.services.get(&service_key(tuple, shard))
     }
 
     /// Whether the connection goes to a load balancer's external address, and its backend's FDB entry is gone.
@@ -236,6 +246,14 @@ impl Targets {
 
     fn external(&self, external: Address) -> Option<&External> {
         self.tables.externals.get(&routes::key(&ip(external).into()))
+    }
+}
+
+fn service_key(tuple: &ConnectionKey, shard: u32) -> NatKey {
+    NatKey {
+        domain: tuple.domain,
+        number: shard << SHARD_SHIFT | tuple.ip_protocol() << 16 | tuple.ports & 0xffff,
+        address: tuple.destination,
     }
 }
 
