@@ -29,6 +29,8 @@ pub struct Nat {
     pub permanent: bool,
     /// The decision uses state that changes without invalidating a cache, or that expires unless the pipeline uses it.
     pub soft_state: bool,
+    /// The echo that an ICMP error quotes is a request. Valid only if it quotes an echo.
+    pub quotes_request: bool,
     /// The flow cache key.
     pub arrived: FlowKey,
     /// The tuple as it arrived. For an ICMP error it is the reverse of the quoted tuple.

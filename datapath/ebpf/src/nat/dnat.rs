@@ -154,6 +154,10 @@ fn applies(walk: &Walk) -> bool {
         Kind::Message => false,
         Kind::EchoRequest => !reply,
         Kind::EchoReply => reply,
+        // Opposite echoes with one identifier share their tuples. An error about a request travels like its reply.
+        Kind::Error if is_icmp(walk.nat.subject.ip_protocol(), walk.ip.v4()) && reply != walk.nat.quotes_request => {
+            false
+        }
         // A client that migrated away has left its entries here.
         Kind::Other | Kind::Error => reply || walk.nat.inbound || !walk.tunnelled(),
     }

@@ -137,9 +137,10 @@ fn behind_fragment(packet: &mut Packet, walk: &mut Walk, at: u32) -> Result<u32,
 
 /// The ports of the quoted packet, as a connection has them.
 #[inline(always)]
-fn ports(packet: &Packet, walk: &Walk, at: usize) -> Result<u32, Reason> {
+fn ports(packet: &Packet, walk: &mut Walk, at: usize) -> Result<u32, Reason> {
     if is_icmp(walk.tuple.protocol, walk.ip.v4()) {
         let icmp = packet.at::<Icmp>(at)?;
+        walk.nat.quotes_request = matches!(icmp.kind, ECHO_REQUEST | ECHO_REQUEST6);
         return match icmp.kind {
             ECHO_REQUEST | ECHO_REPLY if walk.ip.v4() => Ok(echo(u16::from_be(icmp.rest[0]).into())),
             ECHO_REQUEST6 | ECHO_REPLY6 if !walk.ip.v4() => Ok(echo(u16::from_be(icmp.rest[0]).into())),

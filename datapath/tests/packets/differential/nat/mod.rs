@@ -212,6 +212,38 @@ fn packet_for_a_backend_that_has_left_counts_as_not_here() {
     assert_eq!(BTreeSet::from_iter(drops), BTreeSet::from(["not_here"]));
 }
 
+/// An echo's tuple is the same as that of the replies to an opposite echo with its identifier.
+#[test]
+fn icmp_errors_tell_opposite_echoes_apart() {
+    let mut cluster = Cluster::load();
+    for (family, inbound_first) in [(0, true), (0, false), (1, true), (1, false)] {
+        cluster.reset("routed", true);
+        let plan = &cluster.domains[0].0;
+        let endpoint = &plan.endpoints[4];
+        let peer: IpAddr = ["198.51.100.7", "2001:db8:ff::7"][family].parse().unwrap();
+        let echo = |party, source: IpAddr, destination: IpAddr| Flow {
+            party,
+            protocol: [1, 58][family],
+            source: (source, 123).into(),
+            destination: (destination, 0).into(),
+        };
+        let own = addresses(endpoint.network, endpoint.last)[family];
+        let mut echoes = [
+            echo(Some((plan.domain(), endpoint.name())), own, peer),
+            echo(None, peer, external(0, FLOATING[1])[family]),
+        ];
+        echoes.rotate_left(inbound_first.into());
+        let mut run = Run {
+            cluster: &mut cluster,
+            model: Connections::default(),
+            opened: Vec::new(),
+            drops: &mut BTreeSet::new(),
+        };
+        echoes.iter().for_each(|it| run.open(0, it));
+        echoes.iter().for_each(|it| run.exchange(it, Shape::Error));
+    }
+}
+
 impl Run<'_> {
     fn open(&mut self, domain: usize, sent: &Flow) {
         if self.model.translate(sent).is_none() {
