@@ -184,7 +184,8 @@ pub fn clashes(walk: &mut Walk) -> bool {
             entries::retire(walk);
             false
         }
-        Found::Open => true,
+        // Echo replies do not use the entry of an opposite echo's requests.
+        Found::Open => icmp::kind(&walk.ip) != Kind::EchoRequest || walk.nat.entry.flags & TRANSLATION_REPLY != 0,
         found if reuse::lingers_at_backend(walk, found) => true,
         Found::Stale | Found::Closed => {
             entries::remove(&walk.nat.key);

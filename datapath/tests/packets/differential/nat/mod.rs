@@ -214,9 +214,13 @@ fn packet_for_a_backend_that_has_left_counts_as_not_here() {
 
 /// An echo's tuple is the same as that of the replies to an opposite echo with its identifier.
 #[test]
-fn icmp_errors_tell_opposite_echoes_apart() {
+fn opposite_echoes_with_one_identifier_are_independent() {
     let mut cluster = Cluster::load();
-    for (family, inbound_first) in [(0, true), (0, false), (1, true), (1, false)] {
+    let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+    for (family, order) in [0, 1]
+        .into_iter()
+        .flat_map(|family| orders.map(|order| (family, order)))
+    {
         cluster.reset("routed", true);
         let plan = &cluster.domains[0].0;
         let endpoint = &plan.endpoints[4];
@@ -228,19 +232,21 @@ fn icmp_errors_tell_opposite_echoes_apart() {
             destination: (destination, 0).into(),
         };
         let own = addresses(endpoint.network, endpoint.last)[family];
-        let mut echoes = [
+        let echoes = [
             echo(Some((plan.domain(), endpoint.name())), own, peer),
             echo(None, peer, external(0, FLOATING[1])[family]),
+            echo(None, peer, own),
         ];
-        echoes.rotate_left(inbound_first.into());
         let mut run = Run {
             cluster: &mut cluster,
             model: Connections::default(),
             opened: Vec::new(),
             drops: &mut BTreeSet::new(),
         };
-        echoes.iter().for_each(|it| run.open(0, it));
-        echoes.iter().for_each(|it| run.exchange(it, Shape::Error));
+        // The second round finds every connection open.
+        for index in order.repeat(2) {
+            run.open(0, &echoes[index]);
+        }
     }
 }
 
