@@ -39,7 +39,7 @@ unsafe_only_in_datapath() {
             found=1
         fi
     done
-    ! grep -rnE --include='*.rs' '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node deploy/kubernetes tests || found=1
+    ! grep -rnE --include='*.rs' --exclude-dir=target '\bunsafe( +(fn|impl|extern|trait)\b| *\{)' membership overlay fabric-node deploy/kubernetes tests || found=1
     return "$found"
 }
 
